@@ -141,7 +141,7 @@ impl Cluster {
     }
 
     /// The partition of the events.
-    fn partition(&self) -> anyhow::Result<String> {
+    pub(crate) fn partition(&self) -> anyhow::Result<String> {
         Ok(format!("events/{}", self.producers.partition().context("an acknowledged event")?))
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::{
     cluster::Cluster,
     cuts::{self, Cut},
-    data, disks, power, processes,
+    data, disks, power, processes, revocation,
 };
 
 /// The machine that a fault hits, by its part in the events' partition.
@@ -32,6 +32,7 @@ enum Act {
     SlowDisk,
     Flip,
     Wipe,
+    Revoke,
 }
 
 #[derive(Debug)]
@@ -87,6 +88,7 @@ pub(crate) const FAULTS: &[Fault] = &[
     fault("disk of a follower slow", Target::Follower, Act::SlowDisk, NONE),
     fault("flipped bit of a follower", Target::Follower, Act::Flip, NONE),
     fault("wiped disk of a follower", Target::Follower, Act::Wipe, NONE),
+    fault("key revoked behind a chain cut", Target::Follower, Act::Revoke, 5000),
 ];
 
 impl Fault {
@@ -106,6 +108,7 @@ impl Fault {
             Act::HangDisk => disks::hang(cluster, target).await,
             Act::SlowDisk => disks::slow_down(cluster, target).await,
             Act::Flip => data::flip(cluster, target).await,
+            Act::Revoke => revocation::revoke_behind_cut(cluster).await,
             Act::Wipe => data::wipe(cluster, target).await,
         }
     }

@@ -12,6 +12,7 @@ mod fault;
 mod power;
 mod processes;
 mod record;
+mod revocation;
 
 use std::{env, time::Duration};
 

@@ -134,7 +134,9 @@ impl Catalog {
         let group = Box::pin(open_group(host, log.clone(), machine, &options)).await?;
         let requests = group.forwarded_requests();
         let keys = options.encryption_keys.clone();
-        let changes = ChangeProposer { group, views: views.clone(), applied: applied.clone(), keys };
+        let current_at = Arc::new(time::Instant::now().into());
+        let changes =
+            ChangeProposer { group, views: views.clone(), applied: applied.clone(), keys, current_at };
         tasks.spawn(changes.clone().serve(requests, tasks.clone(), stop.clone()));
         tasks.spawn(members::follow_brokers(changes.group.clone(), views.clone(), stop.clone()));
         tasks.spawn(follow_format_version(host.clone(), views.clone(), stop.clone()));
@@ -298,6 +300,12 @@ impl Catalog {
     /// [`ChangeError::Unavailable`] if no leader answers within 2 s.
     pub async fn ensure_linearizable(&self) -> Result<(), ChangeError> {
         self.shared.changes.ensure_linearizable().await
+    }
+
+    /// Upper bound of the age of an acknowledged change that this node does not know.
+    #[must_use]
+    pub fn staleness(&self) -> Duration {
+        if self.leads() { Duration::ZERO } else { self.shared.changes.current_at.lock().elapsed() }
     }
 
     fn now(&self) -> Timestamp {

@@ -14,6 +14,7 @@ use fanfare_codec::{Malformed, Reader, Writer};
 use fanfare_environment::{Bug, planted};
 use fanfare_log::Payload;
 use fanfare_raft::{Applied, ForwardedRequest, Group, PeerError, Proposal, ProposeError, ReplicaId, Role};
+use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, watch},
     time,
@@ -41,6 +42,8 @@ pub(crate) struct ChangeProposer {
     pub(crate) views: watch::Receiver<Arc<View>>,
     pub(crate) applied: watch::Receiver<machine::Applied>,
     pub(crate) keys: EncryptionKeys,
+    /// Every change that was acknowledged before this moment is applied here.
+    pub(crate) current_at: Arc<Mutex<time::Instant>>,
 }
 
 impl ChangeProposer {
@@ -49,6 +52,7 @@ impl ChangeProposer {
     /// # Errors
     /// [`ChangeError::Unavailable`] if no leader answers in time.
     pub(crate) async fn ensure_linearizable(&self) -> Result<(), ChangeError> {
+        let asked_at = time::Instant::now();
         let current = async {
             while self.group.ensure_linearizable().await.is_err() {
                 if *self.group.role().borrow() == Role::Failed {
@@ -56,6 +60,8 @@ impl ChangeProposer {
                 }
                 time::sleep(RETRY).await;
             }
+            let mut current_at = self.current_at.lock();
+            *current_at = asked_at.max(*current_at);
             Ok(())
         };
         time::timeout(ELECTION_WAIT, current).await.unwrap_or(Err(ChangeError::Unavailable))

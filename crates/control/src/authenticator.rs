@@ -1,9 +1,16 @@
 //! Callers by their API keys, and whether this node knows enough to judge them.
 
+use std::time::Duration;
+
 use fanfare_catalog::{Catalog, Tenant, key_text};
 use fanfare_model::{AccountId, KeyId};
 
 use crate::ControlError;
+
+/// Longest time for which a node takes keys without word from the catalog's leader. Outlasts an election.
+const STALENESS_MAX: Duration = Duration::from_secs(4);
+/// Pause between two questions to the catalog's leader.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Tells who calls. Cheap to clone.
 #[derive(Clone)]
@@ -42,6 +49,21 @@ impl Authenticator {
     #[must_use]
     pub fn is_current(&self) -> bool {
         self.catalog.leads()
+    }
+
+    /// True if a key that was revoked more than 4 s ago, through whatever node, is refused here.
+    #[must_use]
+    pub fn is_recent(&self) -> bool {
+        self.catalog.staleness() <= STALENESS_MAX
+    }
+
+    /// Keeps [`Self::is_recent`] true while the catalog's leader can be reached. Never ends.
+    pub async fn keep_recent(self) {
+        loop {
+            // A failure shows as staleness, of which callers are told.
+            drop(self.ensure_linearizable().await);
+            tokio::time::sleep(REFRESH_INTERVAL).await;
+        }
     }
 
     /// Returns when this node knows every change that was acknowledged before the call, through whatever node.

@@ -9,7 +9,7 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use fanfare_control::{Authenticator, Tenant};
+use fanfare_control::{Authenticator, ChangeError, Tenant};
 use fanfare_model::AccountId;
 use futures_util::future::{BoxFuture, Either, FutureExt};
 use http::{Request, Response, header};
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Time between two looks at the key of an open stream.
-const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const KEY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Tells the account whose key the headers of a call carry.
 pub(crate) type Identify = Arc<dyn Fn(&http::HeaderMap) -> Option<AccountId> + Send + Sync>;
@@ -83,10 +83,11 @@ impl Gate {
     }
 
     /// True if the call can be judged by what this node knows: a change that was made through another node may be on its way
-    /// here. Publishing need not know the newest changes, as long as its key is known.
+    /// here. Publishing need not know the newest changes, as long as its key is known and not stale.
     fn is_current(&self, path: &str, headers: &http::HeaderMap) -> bool {
         let publishes = || {
             permission::of_method(path) == Some(Access::Requires(Permission::PublishEvents))
+                && self.authenticator.is_recent()
                 && self.authenticate(headers).is_ok()
         };
         self.authenticator.is_current() || permission::of_method(path) == Some(Access::Anybody) || publishes()
@@ -186,7 +187,7 @@ pub(crate) fn tenant<T>(request: &tonic::Request<T>) -> Result<Tenant, Problem> 
 /// Caller of a call that may stay open for as long as its key is live.
 pub(crate) struct StreamCaller {
     pub(crate) tenant: Tenant,
-    /// Answers when the key is revoked or expires, with what to end the stream with.
+    /// Answers when the key is revoked, expires or cannot be checked, with what to end the stream with.
     pub(crate) key_end: BoxFuture<'static, Problem>,
 }
 
@@ -194,13 +195,17 @@ pub(crate) struct StreamCaller {
 /// As [`tenant`].
 pub(crate) fn stream_caller<T>(request: &tonic::Request<T>) -> Result<StreamCaller, Problem> {
     let (tenant, authenticator) = (tenant(request)?, principal(request)?.authenticator.clone());
-    let key_end = async move {
-        while authenticator.is_live(tenant) {
-            tokio::time::sleep(KEY_CHECK_INTERVAL).await;
+    Ok(StreamCaller { tenant, key_end: key_end(authenticator, tenant).boxed() })
+}
+
+async fn key_end(authenticator: Authenticator, tenant: Tenant) -> Problem {
+    while authenticator.is_live(tenant) {
+        if !authenticator.is_recent() {
+            return ChangeError::Unavailable.into();
         }
-        key_ended()
-    };
-    Ok(StreamCaller { tenant, key_end: key_end.boxed() })
+        tokio::time::sleep(KEY_CHECK_INTERVAL).await;
+    }
+    key_ended()
 }
 
 fn principal<T>(request: &tonic::Request<T>) -> Result<&Principal, Problem> {

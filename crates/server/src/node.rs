@@ -97,15 +97,13 @@ impl Node {
         }
         let sinks =
             Factory::new(egress, environment.clone()).with_connection_limits(config.connection_limits());
-        let delivery = Delivery::start(
-            DeliveryParts {
-                catalog: catalog.clone(),
-                directory: directory.clone(),
-                sinks: sinks.clone(),
-                environment: environment.clone(),
-            },
-            DeliveryOptions { paused, ..config.delivery_options() },
-        );
+        let parts = DeliveryParts {
+            catalog: catalog.clone(),
+            directory: directory.clone(),
+            sinks: sinks.clone(),
+            environment: environment.clone(),
+        };
+        let delivery = Delivery::start(parts, DeliveryOptions { paused, ..config.delivery_options() });
         let (stopping, stop_serving) = (CancellationToken::new(), CancellationToken::new());
         tasks.spawn(watch_disk(store.clone(), stop_serving.clone()));
         let key_maker = KeyMaker::new(&config.node.data_dir, &catalog, &environment);
@@ -119,10 +117,12 @@ impl Node {
         };
         let readiness = watch::Sender::new(Readiness::Ready);
         let ingest = Ingest::new(parts.clone(), config.ingest_limits());
+        let control = Control::new(catalog.clone(), delivery.clone(), sinks, environment);
+        tasks.spawn(stop_serving.clone().run_until_cancelled_owned(control.authenticator().keep_recent()));
         let services = Services {
             ingest: ingest.clone(),
             reader: EventReader::new(parts, config.read_limits()),
-            control: Control::new(catalog.clone(), delivery.clone(), sinks, environment),
+            control,
             cluster: ClusterControl {
                 catalog: catalog.clone(),
                 directory: directory.clone(),
