@@ -2,6 +2,7 @@
 //! are open.
 
 use std::{
+    num::NonZeroU64,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -17,6 +18,7 @@ use crate::{
     format_version::{ClusterFormat, FormatVersion},
     inbox::Inbox,
     peer::{NoPeers, PeerTransport, Peers, Requests},
+    throttle::LearnerThrottle,
 };
 
 /// When replicas speak and how long they wait, for all groups of a cluster alike.
@@ -38,6 +40,8 @@ impl Default for Timing {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HostOptions {
     pub timing: Timing,
+    /// Bytes a second that this node sends to learners beyond those of new entries; none is no limit.
+    pub catch_up_bytes: Option<NonZeroU64>,
 }
 
 /// Carries the groups of one node and receives their peers' messages. Cheap to clone.
@@ -56,6 +60,7 @@ struct Shared {
     inbox: Inbox,
     format: ClusterFormat,
     leader_changes: Arc<AtomicU64>,
+    throttle: Option<Arc<LearnerThrottle>>,
 }
 
 impl Host {
@@ -81,6 +86,7 @@ impl Host {
                 inbox,
                 format,
                 leader_changes,
+                throttle: options.catch_up_bytes.map(|rate| Arc::new(LearnerThrottle::new(rate))),
             }),
         }
     }
@@ -143,6 +149,10 @@ impl Host {
         let interval = Duration::from_millis(self.timing().heartbeat_ms);
         let sent = self.shared.started.elapsed().as_millis() / interval.as_millis();
         self.shared.started + interval * (u32::try_from(sent).unwrap_or(u32::MAX - 1) + 1)
+    }
+
+    pub(crate) fn throttle(&self) -> Option<Arc<LearnerThrottle>> {
+        self.shared.throttle.clone()
     }
 
     pub(crate) fn peers(&self) -> &Arc<Peers> {

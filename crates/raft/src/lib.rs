@@ -49,6 +49,7 @@ mod replay;
 mod replica;
 mod rpc;
 mod runtime;
+mod throttle;
 
 pub mod memory;
 

@@ -1,6 +1,7 @@
 //! openraft's network over the connections to peers: one client per replica and class.
 
 mod append_stream;
+mod pace;
 mod snapshot_transfer;
 
 use std::{future::Future, sync::Arc, time::Duration};
@@ -19,7 +20,9 @@ use openraft::{
 };
 
 use self::{append_stream::AppendStream, snapshot_transfer::SnapshotTransfer};
-pub(crate) use self::{append_stream::WINDOW_APPENDS_MAX, snapshot_transfer::SNAPSHOT_BYTES_MAX};
+pub(crate) use self::{
+    append_stream::WINDOW_APPENDS_MAX, pace::AppendPace, snapshot_transfer::SNAPSHOT_BYTES_MAX,
+};
 use crate::{
     codec::Malformed,
     entry::{NodeAddress, Snapshot, Types, Vote},
@@ -32,12 +35,13 @@ use crate::{
 pub(crate) struct Network {
     pub(crate) peers: Arc<Peers>,
     pub(crate) identity: Identity,
+    pub(crate) pace: AppendPace,
 }
 
 impl Network {
     fn client(&self, to: u64, at: &NodeAddress, class: TrafficClass) -> Client {
         let peer = self.peers.peer(self.identity, ReplicaId(to), at);
-        Client { peers: self.peers.clone(), peer, class, transfer: None }
+        Client { peers: self.peers.clone(), peer, class, pace: self.pace.clone(), transfer: None }
     }
 }
 
@@ -62,6 +66,7 @@ pub(crate) struct Client {
     peers: Arc<Peers>,
     peer: Peer,
     class: TrafficClass,
+    pace: AppendPace,
     /// The transfer that was under way last, to be resumed if the same snapshot is sent again.
     transfer: Option<SnapshotTransfer>,
 }
@@ -117,7 +122,7 @@ impl RaftNetworkV2<Types> for Client {
             // A heartbeat is a stream of one request to openraft. It must not wait behind appends, nor break them.
             return stream_append_sequential(self, input, option);
         }
-        let appended = AppendStream::new(self.peer.clone(), input).answers();
+        let appended = AppendStream::new(self.peer.clone(), self.pace.clone(), input).answers();
         Box::pin(async move { Ok(appended) })
     }
 

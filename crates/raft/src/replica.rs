@@ -33,7 +33,7 @@ use crate::{
     log_storage::LogStorage,
     machine::{Machine, Proposal},
     members::MembersRecord,
-    network::Network,
+    network::{AppendPace, Network},
     options::GroupOptions,
     peer_calls::PeerCalls,
     proposal::{PendingProposal, write_error},
@@ -86,7 +86,8 @@ impl Replica {
         let environment = host.environment().clone();
 
         let applier = recover(host, group, &log, machine).await?;
-        let network = Network { peers: host.peers().clone(), identity };
+        let pace = AppendPace { throttle: host.throttle(), engine: Arc::default() };
+        let network = Network { peers: host.peers().clone(), identity, pace: pace.clone() };
         let failure = applier.failure.clone();
         let storage = LogStorage::new(&applier, environment.clone());
         let failed = |reason: String| match failure.get() {
@@ -98,6 +99,7 @@ impl Replica {
         replay.run().await.map_err(|e| failed(e.to_string()))?;
         let raft = openraft::Raft::new(replica.0, config, network, storage, Adapter(applier.clone())).await;
         let raft = raft.map_err(|e| failed(e.to_string()))?;
+        pace.engine.get_or_init(|| raft.server_metrics());
 
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();

@@ -112,7 +112,9 @@ impl Membership {
             tracing::info!(node = own.node, "the cluster is founded");
         }
         transport.stand_as(FounderStanding::Founded(own));
-        let host = Host::new(HostOptions::default(), store.clone(), Arc::new(transport.clone()), environment);
+        let catch_up_bytes = config.cluster.catch_up_bytes.0.try_into().ok();
+        let options = HostOptions { catch_up_bytes, ..HostOptions::default() };
+        let host = Host::new(options, store.clone(), Arc::new(transport.clone()), environment);
         transport.deliver_to(host.inbox().clone());
         Ok(Self { store, host, founders: founders.members(), peers: Some(transport), certificate })
     }

@@ -193,7 +193,12 @@ async fn open_group(
     let timing = Timing { heartbeat_ms: 100, election_min_ms: 1_000, election_max_ms: 2_000 };
     let options = GroupOptions { checkpoint_interval_ms: 20, snapshot_entries: u64::MAX };
     let transport = network.transport(replica);
-    let host = Host::new(HostOptions { timing }, store.clone(), transport, Environment::system());
+    let host = Host::new(
+        HostOptions { timing, catch_up_bytes: None },
+        store.clone(),
+        transport,
+        Environment::system(),
+    );
     let opened = Group::open(&host, group, ReplicaId(replica), log, machine, options).await.unwrap();
     network.join(replica, host.inbox().clone());
     opened

@@ -18,7 +18,7 @@ use tokio::{
     time::{self, Instant},
 };
 
-use super::rpc_error;
+use super::{AppendPace, rpc_error};
 use crate::{
     entry::Types,
     peer::{Answered, Peer, PeerError, TrafficClass},
@@ -49,6 +49,7 @@ struct InFlightAppend {
 /// openraft begins a new stream then, from what the follower has.
 pub(super) struct AppendStream<S> {
     peer: Peer,
+    pace: AppendPace,
     id: SequenceId,
     next_number: u64,
     /// None when it is exhausted, or when the stream has failed.
@@ -75,10 +76,11 @@ impl<S> AppendStream<S>
 where
     S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
 {
-    pub(super) fn new(peer: Peer, input: S) -> Self {
+    pub(super) fn new(peer: Peer, pace: AppendPace, input: S) -> Self {
         let id = peer.requests.sequence();
         Self {
             peer,
+            pace,
             id,
             next_number: 0,
             input: Some(input),
@@ -153,8 +155,10 @@ where
         self.next_number += 1;
         let body = rpc::encode_append(append);
         let (peer, bytes) = (self.peer.clone(), body.len());
-        let deadline = Instant::now() + APPEND_TIMEOUT;
+        let turn = self.pace.turn(peer.to, bytes);
+        let deadline = turn.unwrap_or_else(Instant::now) + APPEND_TIMEOUT;
         let sent = async move {
+            optional(turn.map(time::sleep_until)).await;
             let admitted = peer.admit_append(bytes).await;
             let answered = peer.send(TrafficClass::Append, body).await?;
             Ok(InFlightAppend { answered, deadline, bytes, _admitted: admitted })

@@ -115,7 +115,12 @@ impl Node {
         let calls = Arc::new(Calls::default());
         let store = files.store();
         let log = files.log(&store, replica);
-        let host = Host::new(HostOptions { timing }, store.clone(), transport, Environment::system());
+        let host = Host::new(
+            HostOptions { timing, catch_up_bytes: None },
+            store.clone(),
+            transport,
+            Environment::system(),
+        );
         let options = GroupOptions { checkpoint_interval_ms: 20, snapshot_entries: 50 };
         match Group::open(&host, GROUP, ReplicaId(replica), log, machine(calls.clone()), options).await {
             Ok(group) => Ok(Self { files, replica, calls, store, host, group }),

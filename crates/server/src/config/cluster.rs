@@ -6,10 +6,10 @@ use fanfare_cluster::{Founders, FoundersError};
 use fanfare_tls::CertificateFiles;
 use serde::{Deserialize, Serialize};
 
-use super::{Config, ConfigError};
+use super::{ByteSize, Config, ConfigError};
 
 /// Without `initial_peers` the node is alone.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ClusterConfig {
     /// Addresses of the peer ports of the cluster's first nodes, this one among them; the same list at each.
@@ -18,7 +18,21 @@ pub(crate) struct ClusterConfig {
     pub(crate) address: String,
     /// Allow `listen.peers` on an address other than loopback without TLS.
     pub(crate) allow_plaintext: bool,
+    /// Bytes a second that this node sends to new replicas, beyond new events.
+    pub(crate) catch_up_bytes: ByteSize,
     pub(crate) tls: PeerTlsConfig,
+}
+
+impl Default for ClusterConfig {
+    fn default() -> Self {
+        Self {
+            initial_peers: Vec::new(),
+            address: String::new(),
+            allow_plaintext: false,
+            catch_up_bytes: ByteSize::mib(16),
+            tls: PeerTlsConfig::default(),
+        }
+    }
 }
 
 /// TLS between nodes, which know each other by certificates of one authority.
@@ -61,8 +75,11 @@ impl ClusterConfig {
     }
 
     pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
-        let Self { initial_peers, address, allow_plaintext, tls } = &config.cluster;
+        let Self { initial_peers, address, allow_plaintext, catch_up_bytes, tls } = &config.cluster;
         let refuse = |key, value: String, problem| Err(ConfigError::Value { key, value, problem });
+        if *catch_up_bytes < ByteSize::mib(1) {
+            return refuse("cluster.catch_up_bytes", catch_up_bytes.to_string(), "must be at least 1MiB");
+        }
         for peer in initial_peers {
             let port = peer.rsplit_once(':').and_then(|(host, port)| {
                 port.parse::<u16>().ok().filter(|port| *port > 0 && !host.is_empty())

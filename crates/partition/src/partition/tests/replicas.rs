@@ -19,8 +19,12 @@ async fn open(network: &MemoryNetwork, number: u64, fs: MemoryFileSystem) -> Nod
     let clock = Arc::new(TestClock(AtomicU64::new(1_000_000)));
     let store = open_store(&fs, &options());
     let environment = Environment::system().with_clock(clock.clone());
-    let host =
-        Host::new(HostOptions { timing: TIMING }, store.clone(), network.transport(number), environment);
+    let host = Host::new(
+        HostOptions { timing: TIMING, catch_up_bytes: None },
+        store.clone(),
+        network.transport(number),
+        environment,
+    );
     network.join(number, host.inbox().clone());
     let replica = PartitionReplica { partition: ID, replica: ReplicaId(number), founders: founders() };
     let budgets = Budgets::new(MEMORY, 1);
