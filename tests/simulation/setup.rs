@@ -153,6 +153,7 @@ async fn subscription(control: &Control, tenant: Tenant, route: Route) -> Result
         description: route.path.to_owned(),
         sink_id: sink.id.to_string(),
         selectors: selectors.collect(),
+        includes_subaccounts: false,
     };
     Ok(control.create_subscription(tenant, settings, StartAt::Earliest).await?.subscription.id.to_string())
 }

@@ -205,8 +205,8 @@ impl Change {
             }
             Self::CreateKey { key, .. } | Self::RotateKey { successor: key, .. } => signs(key),
             Self::CreateSink { sink, .. } | Self::UpdateSink { sink, .. } => sink.signs_as_account(),
-            Self::CreateSubscription { subscription, .. } => subscription.spec.has_wildcard(),
-            Self::UpdateSubscription { spec, .. } => spec.has_wildcard(),
+            Self::CreateSubscription { subscription, .. } => subscription.spec.is_open_ended(),
+            Self::UpdateSubscription { spec, .. } => spec.is_open_ended(),
             Self::SetLimits(limits) => limits.has_rates(),
             Self::Cluster(ClusterChange::OwnLimits { limits, .. }) if limits.has_rates() => true,
             Self::Cluster(_) => return CLUSTER_CHANGES,

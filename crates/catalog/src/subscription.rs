@@ -20,8 +20,9 @@ impl NewSink {
 }
 
 impl NewSubscription {
-    pub(crate) fn has_wildcard(&self) -> bool {
-        self.types.iter().any(|chosen| chosen.prefix().is_some())
+    /// True if it chooses types or accounts that are made later.
+    pub(crate) fn is_open_ended(&self) -> bool {
+        self.includes_subaccounts || self.types.iter().any(|chosen| chosen.prefix().is_some())
     }
 }
 
@@ -41,4 +42,6 @@ pub struct NewSubscription {
     pub description: String,
     pub sink: SinkId,
     pub types: Vec<SubscribedType>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub includes_subaccounts: bool,
 }

@@ -63,6 +63,9 @@ pub struct CreateSubscriptionArguments {
     /// Where to begin: latest, earliest, a time (RFC 3339), or a position as PARTITION@OFFSET
     #[arg(long, value_name = "START", default_value = "latest")]
     from: StartArgument,
+    /// Also the events of this account's subaccounts, those made later included
+    #[arg(long)]
+    subaccounts: bool,
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     description: String,
 }
@@ -134,6 +137,7 @@ impl OutputRecord for v1::Subscription {
             .with("description", &self.description)
             .with("sinkId", &self.sink_id)
             .with("selectors", &selectors)
+            .with("receiveEventsFromSubaccounts", &self.receive_events_from_subaccounts)
             .with("paused", &self.paused)
             .with("createTime", &time::text(self.create_time.as_ref()))
             .with("updateTime", &time::text(self.update_time.as_ref()))
@@ -170,6 +174,7 @@ async fn create(arguments: CreateSubscriptionArguments, session: &Session) -> Re
     let subscription = v1::Subscription {
         description: arguments.description,
         sink_id: arguments.sink,
+        receive_events_from_subaccounts: arguments.subaccounts,
         selectors: arguments.types.into_iter().map(|TypeArgument(selector)| selector).collect(),
         ..v1::Subscription::default()
     };

@@ -155,6 +155,7 @@ mod tests {
             created: Timestamp(1),
             updated: Timestamp(revision),
             revision,
+            includes_subaccounts: false,
         }
     }
 

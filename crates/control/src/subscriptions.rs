@@ -18,6 +18,8 @@ pub struct SubscriptionSettings {
     pub description: String,
     pub sink_id: String,
     pub selectors: Vec<Selector>,
+    /// Stays as it was created.
+    pub includes_subaccounts: bool,
 }
 
 impl SubscriptionSettings {
@@ -32,6 +34,7 @@ impl SubscriptionSettings {
             description: stored.description.clone(),
             sink_id: stored.sink.to_string(),
             selectors: stored.types.iter().map(selector).collect(),
+            includes_subaccounts: stored.includes_subaccounts,
         }
     }
 }
@@ -81,13 +84,18 @@ impl Control {
         start: StartAt,
     ) -> Result<SubscriptionStatus, ControlError> {
         let new = new_subscription(&*self.account(tenant)?, settings)?;
-        self.check_start(tenant, &start).await?;
+        self.check_start(tenant, &start, new.includes_subaccounts).await?;
         let created = self.catalog.create_subscription(tenant, new, start).await?;
         Ok(self.in_effect(created).await)
     }
 
     /// Refuses offsets at which no subscription can begin. A repeated request is answered, whatever the log has become.
-    async fn check_start(&self, tenant: Tenant, start: &StartAt) -> Result<(), ControlError> {
+    async fn check_start(
+        &self,
+        tenant: Tenant,
+        start: &StartAt,
+        reads_all: bool,
+    ) -> Result<(), ControlError> {
         let StartAt::Offsets(offsets) = start else { return Ok(()) };
         if self.catalog.is_repeat() {
             return Ok(());
@@ -95,7 +103,7 @@ impl Control {
         let account = self.account(tenant)?;
         let own = &account.account.shard.partitions;
         for index in offsets.keys() {
-            if !own.contains(index) {
+            if !reads_all && !own.contains(index) {
                 let problem = format!("names partition {index}, and the account's events are in {own:?}");
                 return Err(FieldViolation::new("start.positions", problem).into());
             }
@@ -205,7 +213,7 @@ impl Control {
         etag: &str,
     ) -> Result<SubscriptionStatus, ControlError> {
         let stored = self.stored_subscription(tenant, parse_id("id", id)?)?;
-        self.check_start(tenant, &start).await?;
+        self.check_start(tenant, &start, stored.includes_subaccounts).await?;
         let catalog = self.catalog_at(tenant, etag, &*stored)?;
         Ok(self.in_effect(catalog.seek_subscription(tenant, stored.id, start).await?).await)
     }
@@ -232,10 +240,10 @@ fn new_subscription(
     account: &AccountView,
     settings: SubscriptionSettings,
 ) -> Result<NewSubscription, FieldViolation> {
-    let SubscriptionSettings { description, sink_id, selectors } = settings;
+    let SubscriptionSettings { description, sink_id, selectors, includes_subaccounts } = settings;
     let sink = parse_id::<SinkId>("subscription.sink_id", &sink_id)?;
     let types = selectors.into_iter().map(|selector| resolved(account, selector)).collect();
-    Ok(NewSubscription { description, sink, types })
+    Ok(NewSubscription { description, sink, types, includes_subaccounts })
 }
 
 /// The selector with the version that it stands for at this time. The catalog refuses types and versions that do not

@@ -1,10 +1,10 @@
 //! Reads a subscription's matching events from the log: a range of offsets, single events again, or those of
 //! some keys. A read ends where there is no memory for the next event.
 
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
-use fanfare_model::{AccountId, Event, Offset};
-use fanfare_partition::{AccountFilter, Partition, ReadError, StoredEvent};
+use fanfare_model::{AccountId, Event, Offset, with_account};
+use fanfare_partition::{AccountFilter, Partition, ReadChunk, ReadError, StoredEvent};
 
 use crate::{
     filter::FilterHistory,
@@ -51,10 +51,10 @@ impl BacklogReader<'_> {
     /// # Errors
     /// If the log cannot be read at the start.
     pub(crate) async fn read_range(&mut self, range: Range<Offset>) -> Result<FoundEvents, ReadError> {
-        let account = AccountFilter::One(self.account);
+        let account = self.accounts();
         let chunk = self.partition.read(range.start, account, self.chunk_bytes).await?;
         let mut found = FoundEvents { events: Vec::new(), end: chunk.next.min(range.end) };
-        let events = chunk.batches.iter().flat_map(|batch| batch.events());
+        let events = events_of(&chunk, self.filters);
         for event in events.filter(|event| range.contains(&event.offset)) {
             match self.look_at(&event) {
                 Seen::Buffered(event) => found.events.push(event),
@@ -85,9 +85,9 @@ impl BacklogReader<'_> {
         while let Some(first) = wanted.get(reloaded.len())
             && (first.summary.is_none() || !self.memory.is_short())
         {
-            let account = AccountFilter::One(self.account);
+            let account = self.accounts();
             let chunk = self.partition.read(first.offset, account, RELOAD_BYTES).await?;
-            let mut events = chunk.batches.iter().flat_map(|batch| batch.events()).peekable();
+            let mut events = events_of(&chunk, self.filters).peekable();
             let end = chunk.next.max(first.offset.plus(1));
             while let Some(&UnloadedEvent { offset, .. }) =
                 wanted.get(reloaded.len()).filter(|event| event.offset < end)
@@ -119,10 +119,10 @@ impl BacklogReader<'_> {
         let mut sweep = KeySweep::new(scans, end, bytes_max, self.chunk_bytes);
         let (mut last_error, mut refused) = (None, None);
         while let Some(SweepRead { from, bytes }) = sweep.next_read() {
-            match self.partition.read(from, AccountFilter::One(self.account), bytes).await {
+            match self.partition.read(from, self.accounts(), bytes).await {
                 Ok(chunk) => {
                     sweep.begin_chunk(chunk.next);
-                    for event in chunk.batches.iter().flat_map(|batch| batch.events()) {
+                    for event in events_of(&chunk, self.filters) {
                         if !sweep.wants(event.header.key, event.offset) {
                             continue;
                         }
@@ -158,9 +158,9 @@ impl BacklogReader<'_> {
         if !self.memory.wait_for_single_event().await {
             return Ok(None);
         }
-        let account = AccountFilter::One(self.account);
+        let account = self.accounts();
         let chunk = self.partition.read(offset, account, SINGLE_EVENT_BYTES).await?;
-        let mut events = chunk.batches.iter().flat_map(|batch| batch.events());
+        let mut events = events_of(&chunk, self.filters);
         let seen = events.find(|event| event.offset == offset).map(|event| self.look_at(&event));
         Ok(match seen {
             Some(Seen::Buffered(event)) => Some(event),
@@ -181,6 +181,14 @@ impl BacklogReader<'_> {
         }
     }
 
+    fn accounts(&self) -> AccountFilter {
+        if self.filters.includes_subaccounts {
+            AccountFilter::Set(Arc::new([self.account.family()].into()))
+        } else {
+            AccountFilter::One(self.account)
+        }
+    }
+
     fn look_at(&mut self, event: &StoredEvent) -> Seen {
         let Ok(event_type) = Event::type_of(&event.bytes) else { return Seen::Unmatched };
         let Some(pin) = self.filters.at(event.offset).match_type(event_type) else { return Seen::Unmatched };
@@ -194,6 +202,21 @@ impl BacklogReader<'_> {
             schema: SchemaCheck::of(pin.cloned()),
         })
     }
+}
+
+/// The events of a chunk as the subscription delivers them.
+fn events_of<'a>(
+    chunk: &'a ReadChunk,
+    filters: &'a FilterHistory,
+) -> impl Iterator<Item = StoredEvent> + Send + 'a {
+    chunk.batches.iter().flat_map(|batch| {
+        batch.events().map(|mut event| {
+            if filters.includes_subaccounts {
+                event.bytes = with_account(&event.bytes, batch.account).into();
+            }
+            event
+        })
+    })
 }
 
 fn add_single_event(scanned: &mut [ScannedKey], event: Option<BufferedEvent>) {

@@ -124,7 +124,7 @@ impl Delivery {
         subscription: SubscriptionId,
     ) -> Result<(), ReconcileError> {
         let deadline = Instant::now() + Duration::from_millis(self.context.intervals.reconcile_timeout_ms);
-        for partition in self.shard(account) {
+        for partition in self.partitions_of(account, subscription) {
             if let Err(elsewhere @ RouteError::NotLocal { .. }) = self.directory.local(partition) {
                 return Err(ReconcileError::NotLocal(elsewhere));
             }
@@ -142,7 +142,7 @@ impl Delivery {
     /// is not known to.
     #[must_use]
     pub fn is_in_effect(&self, account: AccountId, subscription: SubscriptionId) -> bool {
-        self.shard(account).into_iter().all(|partition| {
+        self.partitions_of(account, subscription).into_iter().all(|partition| {
             let slot = self.slots.borrow().get(&partition).cloned();
             slot.is_some_and(|slot| self.is_reconciled(&slot, account, subscription))
         })
@@ -169,7 +169,12 @@ impl Delivery {
     /// # Errors
     /// As [`Self::partition`].
     pub async fn recovered(&self, account: AccountId) -> Result<(), RouteError> {
-        for partition in self.shard(account) {
+        let view = self.context.catalog.view().account(account).cloned();
+        let reads_all =
+            view.is_some_and(|view| view.subscriptions.values().any(|one| one.includes_subaccounts));
+        let partitions =
+            if reads_all { self.directory.partitions_of(Stream::Events) } else { self.shard(account) };
+        for partition in partitions {
             self.directory.recovered(partition).await?;
         }
         Ok(())
@@ -188,7 +193,7 @@ impl Delivery {
         let configured = self.configured(account, subscription);
         let mut stats = SubscriptionStats::default();
         let mut now = Timestamp::default();
-        for id in self.shard(account) {
+        for id in self.partitions_of(account, subscription) {
             let partition = self.directory.recovered_now(id)?;
             now = now.max(partition.now());
             match self.slot(&partition) {
@@ -280,6 +285,19 @@ impl Delivery {
             }
             None => self.directory.partitions_of(Stream::Events),
         }
+    }
+
+    /// The partitions that the subscription reads, or read until it was deleted.
+    fn partitions_of(&self, account: AccountId, subscription: SubscriptionId) -> Vec<PartitionId> {
+        let shard = self.shard(account);
+        let counts = |local: &Partition| {
+            !shard.contains(&local.id()) && local.counters(account).of(subscription).is_some()
+        };
+        let reads_all = match self.configured(account, subscription) {
+            Some(configured) => configured.includes_subaccounts,
+            None => self.directory.all_local().iter().any(counts),
+        };
+        if reads_all { self.directory.partitions_of(Stream::Events) } else { shard }
     }
 
     /// The slot of this replica; none while its task is about to start.

@@ -12,6 +12,7 @@ mod schema_pin;
 use std::sync::Arc;
 
 use fanfare_catalog::{AccountView, json_schema::SchemaCache};
+use fanfare_model::Subscription;
 
 pub(crate) use self::{
     history::{AttachedFilters, FilterHistory},
@@ -56,10 +57,17 @@ impl Filter {
 
     /// The filter of `record`, with its pinned schema versions looked up in `account`. A version that the account does
     /// not have is not pinned.
-    pub(crate) fn new(record: &FilterRecord, account: &AccountView, cache: &Arc<SchemaCache>) -> Self {
+    pub(crate) fn new(
+        record: &FilterRecord,
+        subscription: &Subscription,
+        account: &AccountView,
+        cache: &Arc<SchemaCache>,
+    ) -> Self {
         Self::from_record(record, |event_type, version| {
             let (schema_id, document) = pinned_document(account, event_type, version)?;
-            Some(Arc::new(SchemaPin::new(schema_id, version, document.clone(), cache.clone())))
+            let mut pin = SchemaPin::new(schema_id, version, document.clone(), cache.clone());
+            pin.spans_accounts = subscription.includes_subaccounts;
+            Some(Arc::new(pin))
         })
     }
 

@@ -6,7 +6,7 @@
 
 use std::str;
 
-use crate::{EventIdHash, KeyHash};
+use crate::{AccountId, EventIdHash, KeyHash};
 
 const VARINT_BYTES_MAX: usize = 10;
 /// Bytes of a varint of 32 bits.
@@ -54,6 +54,21 @@ impl<'a> AttributeValue<'a> {
             Self::Boolean(_) | Self::Integer(_) | Self::Bytes(_) | Self::Timestamp { .. } => None,
         }
     }
+}
+
+/// The extension attribute that names the account of an event, where a subscription has events of several.
+pub const ACCOUNT_ATTRIBUTE: &str = "accountsid";
+
+/// A stored event with [`ACCOUNT_ATTRIBUTE`]. The last value of a name counts, so no producer can name another account.
+#[must_use]
+pub fn with_account(event: &[u8], account: AccountId) -> Vec<u8> {
+    let field = |number: u8, value: &[u8]| {
+        let length =
+            u8::try_from(value.len()).expect("the attribute is shorter than a varint of one byte can say");
+        [&[number << 3 | 2, length], value].concat()
+    };
+    let value = field(3, account.to_string().as_bytes());
+    [event, &field(5, &[field(1, ACCOUNT_ATTRIBUTE.as_bytes()), field(2, &value)].concat())].concat()
 }
 
 /// The defect of bytes that are not an event.

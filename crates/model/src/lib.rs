@@ -14,7 +14,7 @@ mod subscription;
 
 pub use broker::{BrokerId, ReplicaId};
 pub use content_type::is_json_content;
-pub use event::{AttributeValue, Data, Event, EventError};
+pub use event::{ACCOUNT_ATTRIBUTE, AttributeValue, Data, Event, EventError, with_account};
 pub use hash::{EventIdHash, KeyHash, body_checksum};
 pub use partition::{PartitionId, Stream};
 pub use position::{Offset, Timestamp};

@@ -95,6 +95,24 @@ sid!(
     KeyId, "SK", "API key id"
 );
 
+/// Bytes that the ids of an account and of its subaccounts begin with alike.
+const FAMILY_BYTES: usize = 8;
+
+impl AccountId {
+    /// One id that stands for an account and all its subaccounts, the same of each of them.
+    #[must_use]
+    pub fn family(self) -> Self {
+        self.in_family([0; 16])
+    }
+
+    /// The id of this account's family that ends as `bytes` do.
+    #[must_use]
+    pub fn in_family(self, mut bytes: [u8; 16]) -> Self {
+        bytes[..FAMILY_BYTES].copy_from_slice(&self.0[..FAMILY_BYTES]);
+        Self(bytes)
+    }
+}
+
 fn parse_hex(prefix: &str, text: &str) -> Option<[u8; 16]> {
     let digits = text.strip_prefix(prefix)?.as_bytes();
     if digits.len() != 32 {

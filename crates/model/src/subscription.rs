@@ -15,6 +15,9 @@ pub struct Subscription {
     pub sink: SinkId,
     /// At least one; a type is named once.
     pub types: Vec<SubscribedType>,
+    /// Events of the account's subaccounts are chosen too, of those made later as well. Never changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub includes_subaccounts: bool,
     pub paused: bool,
     /// Where delivery begins in each partition it is attached to.
     pub start: StartAt,

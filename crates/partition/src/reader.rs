@@ -66,6 +66,7 @@ pub(crate) struct ReaderParts {
 pub enum AccountFilter {
     All,
     One(AccountId),
+    /// Accounts, and [families](AccountId::family) of accounts.
     Set(Arc<HashSet<AccountId>>),
 }
 
@@ -399,7 +400,7 @@ impl AccountFilter {
         match self {
             Self::All => true,
             Self::One(one) => *one == account,
-            Self::Set(accounts) => accounts.contains(&account),
+            Self::Set(accounts) => accounts.contains(&account) || accounts.contains(&account.family()),
         }
     }
 

@@ -13,7 +13,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use fanfare_environment::Clock;
-use fanfare_model::{Event, Timestamp, WebhookConfig};
+use fanfare_model::{Timestamp, WebhookConfig};
 use http::Uri;
 use tokio::time::Instant;
 
@@ -70,7 +70,7 @@ impl Webhook {
         let mut body = Vec::with_capacity(delivery.bytes.len() + OVERHEAD_BYTES);
         match write_json(&mut body, delivery) {
             Ok(event) => {
-                let id = signature::message_id(event.source, event.id);
+                let id = signature::message_id(&event);
                 self.request(&id, body, may_send).await
             }
             Err(error) => Outcome::Rejected { why: error.into() },
@@ -88,7 +88,7 @@ impl Webhook {
             let start = body.len();
             body.push(if start == 0 { b'[' } else { b',' });
             match write_json(&mut body, delivery) {
-                Ok(Event { source, id, .. }) => identities.push((source, id)),
+                Ok(event) => identities.extend(signature::identity(&event)),
                 Err(error) => {
                     body.truncate(start);
                     rejections.push((index, Outcome::Rejected { why: error.into() }));

@@ -55,7 +55,9 @@ impl Catalog {
         parent: AccountId,
         name: &str,
     ) -> Result<Arc<Account>, ChangeError> {
-        let account = NewAccount { parent: Some(parent), ..self.new_account(name) };
+        let account = self.new_account(name);
+        let account =
+            NewAccount { id: parent.in_family(*account.id.as_bytes()), parent: Some(parent), ..account };
         self.change(Change::CreateAccount(account)).await?.account()
     }
 

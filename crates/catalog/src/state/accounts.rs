@@ -66,7 +66,10 @@ fn check(draft: &Draft<'_>, new: &NewAccount) -> Result<(), ChangeError> {
     if new.partitions == 0 {
         return Err(ChangeError::invalid("account", "needs a stream with at least one partition"));
     }
-    let taken = |view: &Arc<AccountView>| view.account.name == new.name;
+    // Two accounts of one family would receive each other's events.
+    let taken = |view: &Arc<AccountView>| {
+        view.account.name == new.name || new.parent.is_none() && view.account.id.family() == new.id.family()
+    };
     if draft.view.accounts.contains_key(&new.id) || draft.view.accounts.values().any(taken) {
         return Err(ChangeError::Exists { kind: ObjectKind::Account, name: new.name.clone() });
     }

@@ -24,7 +24,7 @@ impl Draft<'_> {
     ) -> Result<Object, ChangeError> {
         let view = self.account(account)?;
         let CreatedSubscription { id, spec, start } = new;
-        check(view, &spec, &[])?;
+        check(view, &spec, None)?;
         if view.subscriptions.contains_key(&id) {
             return Err(ChangeError::Exists { kind: KIND, name: id.to_string() });
         }
@@ -36,6 +36,7 @@ impl Draft<'_> {
             description: spec.description,
             sink: spec.sink,
             types: spec.types,
+            includes_subaccounts: spec.includes_subaccounts,
             paused: false,
             start,
             epoch: revision,
@@ -55,8 +56,8 @@ impl Draft<'_> {
         let view = self.account(account)?;
         let old = find(view, id)?;
         check_revision(KIND, &id.to_string(), expected_revision, old.revision)?;
-        check(view, &spec, &old.types)?;
-        let NewSubscription { description, sink, types } = spec;
+        check(view, &spec, Some(old))?;
+        let NewSubscription { description, sink, types, .. } = spec;
         let (updated, revision) = (self.now, self.revision());
         let subscription =
             Subscription { description, sink, types, updated, revision, ..old.as_ref().clone() };
@@ -122,8 +123,26 @@ fn find(view: &AccountView, id: SubscriptionId) -> Result<&Arc<Subscription>, Ch
     found.ok_or_else(|| ChangeError::NotFound { kind: KIND, name: id.to_string() })
 }
 
-/// `held`: the types it has already, which may stay whatever their status has become.
-fn check(view: &AccountView, spec: &NewSubscription, held: &[SubscribedType]) -> Result<(), ChangeError> {
+/// The types that `stored` has already may stay, whatever their status has become.
+fn check(
+    view: &AccountView,
+    spec: &NewSubscription,
+    stored: Option<&Subscription>,
+) -> Result<(), ChangeError> {
+    const SUBACCOUNTS: &str = "subscription.receive_events_from_subaccounts";
+    if spec.includes_subaccounts && view.account.parent.is_some() {
+        return Err(ChangeError::invalid(
+            SUBACCOUNTS,
+            "is not for a subaccount, which has none: leave it out",
+        ));
+    }
+    if stored.is_some_and(|stored| stored.includes_subaccounts != spec.includes_subaccounts) {
+        return Err(ChangeError::invalid(
+            SUBACCOUNTS,
+            "stays as it was created: create another subscription",
+        ));
+    }
+    let held = stored.map_or(&[][..], |stored| &stored.types);
     names::check_description("subscription.description", &spec.description)?;
     if !view.sinks.contains_key(&spec.sink) {
         let problem = format!("sink {} does not exist: create it first", spec.sink);

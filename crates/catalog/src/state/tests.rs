@@ -186,7 +186,12 @@ fn spec(types: &[(&str, Option<u32>)]) -> NewSubscription {
     let types = types
         .iter()
         .map(|(name, version)| SubscribedType { event_type: (*name).to_owned(), schema_version: *version });
-    NewSubscription { description: String::new(), sink: SINK, types: types.collect() }
+    NewSubscription {
+        description: String::new(),
+        sink: SINK,
+        types: types.collect(),
+        includes_subaccounts: false,
+    }
 }
 
 fn subscribe(id: u8, spec: NewSubscription) -> Change {

@@ -502,7 +502,12 @@ fn new_sink(config: SinkConfig) -> NewSink {
 fn subscription(sink: &Sink, types: &[&str]) -> NewSubscription {
     let types =
         types.iter().map(|name| SubscribedType { event_type: (*name).to_owned(), schema_version: None });
-    NewSubscription { description: String::new(), sink: sink.id, types: types.collect() }
+    NewSubscription {
+        description: String::new(),
+        sink: sink.id,
+        types: types.collect(),
+        includes_subaccounts: false,
+    }
 }
 
 fn rejected() -> Answer {

@@ -3,7 +3,7 @@
 use std::{ops::Range, sync::Arc};
 
 use fanfare_catalog::{AccountView, json_schema::SchemaCache};
-use fanfare_model::Offset;
+use fanfare_model::{Offset, Subscription};
 use fanfare_partition::Attachment;
 
 use super::{Filter, FilterRecord, FilterRecordError};
@@ -62,12 +62,25 @@ pub(crate) struct FilterHistory {
     revision: u64,
     /// As in [`AttachedFilters`].
     spans: Vec<(Offset, Filter)>,
+    pub(crate) includes_subaccounts: bool,
 }
 
 impl FilterHistory {
-    pub(crate) fn new(attached: &AttachedFilters, account: &AccountView, cache: &Arc<SchemaCache>) -> Self {
-        let spans = attached.spans.iter().map(|(from, record)| (*from, Filter::new(record, account, cache)));
-        Self { revision: attached.revision, spans: spans.collect() }
+    pub(crate) fn new(
+        attached: &AttachedFilters,
+        subscription: &Subscription,
+        account: &AccountView,
+        cache: &Arc<SchemaCache>,
+    ) -> Self {
+        let spans = attached
+            .spans
+            .iter()
+            .map(|(from, record)| (*from, Filter::new(record, subscription, account, cache)));
+        Self {
+            revision: attached.revision,
+            spans: spans.collect(),
+            includes_subaccounts: subscription.includes_subaccounts,
+        }
     }
 
     /// True if [`Self::new`] would give the same filters.

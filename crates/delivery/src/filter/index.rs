@@ -112,8 +112,13 @@ impl<S> FilterIndex<S> {
         }
     }
 
-    /// Removes the filters of the subscription `id`, if it has any.
+    /// Removes the filters of the subscription `id` from the account and from its family, if it has any.
     pub fn remove(&mut self, account: AccountId, id: SubscriptionId) {
+        self.remove_from(account, id);
+        self.remove_from(account.family(), id);
+    }
+
+    fn remove_from(&mut self, account: AccountId, id: SubscriptionId) {
         let Some(index) = self.accounts.get_mut(&account) else { return };
         index.remove(id);
         if index.slot_of.is_empty() {

@@ -13,12 +13,14 @@ pub struct SchemaPin {
     uri: Arc<str>,
     document: Arc<str>,
     cache: Arc<SchemaCache>,
+    /// Events may come from other accounts, in which the same name may stand for another schema.
+    pub(super) spans_accounts: bool,
 }
 
 impl SchemaPin {
     pub(crate) fn new(schema_id: &str, version: u32, document: Arc<str>, cache: Arc<SchemaCache>) -> Self {
         let uri = dataschema_uri(schema_id, version).into();
-        Self { schema_id: schema_id.to_owned(), version, uri, document, cache }
+        Self { schema_id: schema_id.to_owned(), version, uri, document, cache, spans_accounts: false }
     }
 
     /// True if the pin was made of this document. Documents are shared, so that a comparison of pointers suffices.
@@ -34,7 +36,7 @@ impl SchemaPin {
     pub(crate) fn check(&self, bytes: &[u8]) -> Result<Option<Arc<str>>, String> {
         let event = Event::parse(bytes).map_err(|error| error.to_string())?;
         let declared = event.text_attribute("dataschema").and_then(parse_dataschema);
-        if declared == Some((self.schema_id.as_str(), self.version)) {
+        if !self.spans_accounts && declared == Some((self.schema_id.as_str(), self.version)) {
             return Ok(None);
         }
         // Published while its type had no schema: the receiver would get another form than the schema describes.

@@ -6,7 +6,7 @@
 use std::{cell::OnceCell, collections::HashSet, sync::Arc};
 
 use bytes::Bytes;
-use fanfare_model::{AccountId, Event, Offset};
+use fanfare_model::{AccountId, Event, Offset, with_account};
 use fanfare_partition::{ReadChunk, ReadError, RecordHeader, StoredBatch, StoredEvent};
 
 use super::{PartitionLeader, advance::MATCHED_BYTES_MAX};
@@ -34,15 +34,30 @@ struct Chosen {
     event: StoredEvent,
     /// One copy for all subscriptions; none if there is no memory for it.
     bytes: OnceCell<Option<Bytes>>,
+    /// Likewise for the subscriptions of the account's family: a copy that names the account.
+    attributed: OnceCell<Option<Bytes>>,
 }
 
 impl Chosen {
-    /// The event as a subscription gets it, read in a chunk of `chunk_bytes`.
-    fn matched(&self, schema: SchemaCheck, memory: &AccountMemory, chunk_bytes: usize) -> SubscriptionEvent {
+    /// The event of `batch` as a subscription gets it.
+    fn matched(
+        &self,
+        reach: Reach,
+        schema: SchemaCheck,
+        memory: &AccountMemory,
+        batch: &StoredBatch,
+    ) -> SubscriptionEvent {
         let StoredEvent { offset, append_time, header: RecordHeader { key, .. }, .. } = self.event;
         let read = &self.event.bytes;
-        let hold = || memory.try_hold(read.len(), || detached(read, chunk_bytes));
-        match self.bytes.get_or_init(hold).clone() {
+        let held = match reach {
+            Reach::Account => {
+                self.bytes.get_or_init(|| memory.try_hold(read.len(), || detached(read, batch.size_bytes())))
+            }
+            Reach::Family => self
+                .attributed
+                .get_or_init(|| memory.try_hold(read.len(), || with_account(read, batch.account).into())),
+        };
+        match held.clone() {
             Some(bytes) => {
                 SubscriptionEvent::Matched(BufferedEvent { offset, key, append_time, bytes, schema })
             }
@@ -54,8 +69,20 @@ impl Chosen {
     }
 }
 
+/// The accounts whose events a subscription receives.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reach {
+    Account,
+    Family,
+}
+
+/// The subscriptions that may match the events of one account.
+type Candidates<'a> = [Option<(Reach, &'a AccountIndex<Arc<Subscription>>)>; 2];
+
 /// A subscription that matches an event.
 struct Match<'a> {
+    subscription: &'a Arc<Subscription>,
+    reach: Reach,
     slot: SlotId,
     /// Index among the chosen events.
     event: usize,
@@ -72,7 +99,9 @@ impl PartitionLeader {
         let mut matched_bytes = self.pipeline.matched_bytes;
         let mut end = chunk.next;
         for batch in &chunk.batches {
-            if let Some(filters) = self.index.account(batch.account) {
+            let followed = [(Reach::Account, batch.account), (Reach::Family, batch.account.family())];
+            let filters = followed.map(|(reach, id)| Some((reach, self.index.account(id)?)));
+            if filters.iter().any(Option::is_some) {
                 let passed = self.hand_over(batch, filters, &mut matched_bytes);
                 if matched_bytes >= MATCHED_BYTES_MAX {
                     end = passed;
@@ -85,28 +114,26 @@ impl PartitionLeader {
     }
 
     /// Hands the batch over from its first event on; gives the end of what was.
-    fn hand_over(
-        &self,
-        batch: &StoredBatch,
-        filters: &AccountIndex<Arc<Subscription>>,
-        matched_bytes: &mut usize,
-    ) -> Offset {
+    fn hand_over(&self, batch: &StoredBatch, filters: Candidates<'_>, matched_bytes: &mut usize) -> Offset {
         let mut chosen: Vec<Chosen> = Vec::new();
         let mut matches: Vec<Match<'_>> = Vec::new();
         for event in batch.events() {
             let end = event.offset.plus(1);
             let Ok(event_type) = Event::type_of(&event.bytes) else { continue };
             let before = matches.len();
-            filters.match_event(event_type, event.offset, |found| {
-                matches.push(Match { slot: found.slot, event: chosen.len(), pin: &found.pin });
-            });
+            for (reach, filters) in filters.into_iter().flatten() {
+                filters.match_event(event_type, event.offset, |found| {
+                    let (slot, subscription) = (found.slot, filters.subscription(found.slot));
+                    matches.push(Match { subscription, reach, slot, event: chosen.len(), pin: &found.pin });
+                });
+            }
             if matches.len() == before {
                 continue;
             }
-            chosen.push(Chosen { event, bytes: OnceCell::new() });
+            chosen.push(Chosen { event, bytes: OnceCell::new(), attributed: OnceCell::new() });
             if matches.len() >= MATCHES_MAX {
                 self.context.set_fan_out_offset(end);
-                *matched_bytes += self.deliver(batch, filters, &chosen, &mut matches);
+                *matched_bytes += self.deliver(batch, &chosen, &mut matches);
                 chosen.clear();
                 if *matched_bytes >= MATCHED_BYTES_MAX {
                     return end;
@@ -114,25 +141,19 @@ impl PartitionLeader {
             }
         }
         self.context.set_fan_out_offset(batch.end());
-        *matched_bytes += self.deliver(batch, filters, &chosen, &mut matches);
+        *matched_bytes += self.deliver(batch, &chosen, &mut matches);
         batch.end()
     }
 
     /// Empties `matches`: each subscription gets its events in order. What they add to the next advance, in bytes.
-    fn deliver(
-        &self,
-        batch: &StoredBatch,
-        filters: &AccountIndex<Arc<Subscription>>,
-        chosen: &[Chosen],
-        matches: &mut Vec<Match<'_>>,
-    ) -> usize {
-        let memory = self.context.delivery.limits.memory.of(batch.account);
+    fn deliver(&self, batch: &StoredBatch, chosen: &[Chosen], matches: &mut Vec<Match<'_>>) -> usize {
         let mut added = 0;
         // By slot, so that the order does not depend on the lists of the index. Stable: the events of a subscription stay
         // in their order.
-        matches.sort_by_key(|found| found.slot);
-        for group in matches.chunk_by(|one, other| one.slot == other.slot) {
-            let subscription = filters.subscription(group[0].slot);
+        matches.sort_by_key(|found| (found.reach, found.slot));
+        for group in matches.chunk_by(|one, other| Arc::ptr_eq(one.subscription, other.subscription)) {
+            let Match { subscription, reach, .. } = group[0];
+            let memory = self.context.delivery.limits.memory.of(subscription.account);
             added += self.context.update(subscription, |machine, inputs, actions| {
                 for Match { event, pin, .. } in group {
                     let chosen = &chosen[*event];
@@ -142,7 +163,7 @@ impl PartitionLeader {
                         continue;
                     }
                     let schema = self.context.check_of(offset, (*pin).clone());
-                    machine.on(chosen.matched(schema, &memory, batch.size_bytes()), inputs, actions);
+                    machine.on(chosen.matched(reach, schema, &memory, batch), inputs, actions);
                 }
                 machine.newly_matched_bytes(group.len())
             });

@@ -144,11 +144,13 @@ impl PartitionLeader {
     fn take_account(&mut self, account: AccountId, view: Option<&Arc<AccountView>>) {
         self.pipeline.changes.retain(|change| change.account() != account);
         let here = self.context.partition.id().index;
-        let view = view.filter(|view| view.account.shard.partitions.contains(&here));
+        let is_in_shard = view.is_some_and(|view| view.account.shard.partitions.contains(&here));
+        // A subaccount may be made in any partition, and publish there before this node hears of it.
+        let is_here = |config: &fanfare_model::Subscription| is_in_shard || config.includes_subaccounts;
         let subscriptions = self.context.subscriptions().of_account(account);
         for subscription in &subscriptions {
             let configured = view.and_then(|view| Some((view.subscriptions.get(&subscription.id)?, view)));
-            let Some((config, view)) = configured else {
+            let Some((config, view)) = configured.filter(|(config, _)| is_here(config)) else {
                 self.retire(subscription);
                 continue;
             };
@@ -164,7 +166,7 @@ impl PartitionLeader {
             }
         }
         for (id, config) in view.into_iter().flat_map(|view| &view.subscriptions) {
-            if self.context.subscriptions().get(account, *id).is_none() {
+            if is_here(config) && self.context.subscriptions().get(account, *id).is_none() {
                 self.pipeline.changes.push_back(Change::attach(config));
             }
         }
@@ -189,9 +191,10 @@ impl PartitionLeader {
             locked.filters.as_ref().is_some_and(|filters| filters.is_current(&locked.attached_filters, view));
         if !is_current {
             let schemas = &self.context.delivery.schemas;
-            let filters = Arc::new(FilterHistory::new(&locked.attached_filters, view, schemas));
+            let filters = Arc::new(FilterHistory::new(&locked.attached_filters, config, view, schemas));
             let needed = filters.from(self.context.fan_out_offset());
-            self.index.insert(subscription.account, subscription.id, subscription.clone(), needed);
+            let followed = if config.includes_subaccounts { config.account.family() } else { config.account };
+            self.index.insert(followed, subscription.id, subscription.clone(), needed);
             locked.filters = Some(filters);
         }
         if locked.machine.is_detached() {

@@ -86,7 +86,8 @@ impl LetterSender<'_> {
             let (size, size_max) = (letter.event.len(), abilities.event_bytes_max);
             return Some(Err(format!("the event has {size} bytes, the sink takes {size_max}")));
         }
-        let filter = Filter::new(&FilterRecord::of(subscription), account, &self.context.schemas);
+        let filter =
+            Filter::new(&FilterRecord::of(subscription), subscription, account, &self.context.schemas);
         let event_type = Event::type_of(&letter.event).unwrap_or_default();
         let pin = filter.match_type(event_type).flatten();
         let dataschema = match pin.map(|pin| pin.check(&letter.event)).transpose() {

@@ -19,6 +19,8 @@ use super::{
 const NOT_CREATED: u32 = 91101;
 const TYPES_EMPTY: u32 = 91103;
 
+const SUBACCOUNTS: &str = "ReceiveEventsFromSubaccounts";
+
 /// A value of the parameter `Types`.
 #[derive(Deserialize)]
 struct ChosenType {
@@ -49,7 +51,8 @@ pub(super) async fn create(call: &Call) -> Result<RestAnswer, RestError> {
     }
     call.control.sink(call.tenant, &sink_id).map_err(|error| sinks::refusal(error).of_parameter())?;
     selectors.iter().try_for_each(|selector| check_type(call, &selector.event_type))?;
-    let settings = SubscriptionSettings { description, sink_id, selectors };
+    let includes_subaccounts = call.parameters.parsed(SUBACCOUNTS)?.unwrap_or(false);
+    let settings = SubscriptionSettings { description, sink_id, selectors, includes_subaccounts };
     let created = call.control.create_subscription(call.tenant, settings, StartAt::Next).await;
     let created = created.map_err(|error| of_types(error).of_wrong_request(NOT_CREATED))?;
     Ok(RestAnswer::created(&document(call, &created.subscription)))
@@ -62,10 +65,12 @@ pub(super) async fn fetch(call: &Call) -> Result<RestAnswer, RestError> {
 
 pub(super) async fn update(call: &Call) -> Result<RestAnswer, RestError> {
     let description = call.parameters.get("Description").filter(|description| !description.is_empty());
+    let subaccounts = call.parameters.parsed(SUBACCOUNTS)?;
     let change = |stored: &Subscription| {
         let settings = SubscriptionSettings::of(stored);
         let description = description.map_or(settings.description, str::to_owned);
-        SubscriptionSettings { description, ..settings }
+        let includes_subaccounts = subaccounts.unwrap_or(stored.includes_subaccounts);
+        SubscriptionSettings { description, includes_subaccounts, ..settings }
     };
     let updated = call.control.update_subscription(call.tenant, call.name(0), "", change).await?;
     Ok(RestAnswer::found(&document(call, &updated.subscription)))
@@ -111,6 +116,7 @@ fn document(call: &Call, subscription: &Subscription) -> Value {
         "account_sid": subscription.account.to_string(),
         "sink_sid": subscription.sink.to_string(),
         "description": subscription.description,
+        "receive_events_from_subaccounts": subscription.includes_subaccounts,
         "date_created": date(subscription.created),
         "date_updated": date(subscription.updated),
         "url": link(""),

@@ -10,6 +10,7 @@ mod roles;
 mod schemas;
 mod sinks;
 mod stats;
+mod subaccounts;
 mod subscriptions;
 mod tenants;
 
@@ -80,7 +81,11 @@ impl Node {
 
     async fn caller(&self, name: &str) -> Caller {
         let account = self.catalog.create_account(name).await.unwrap();
-        let key = new_key(&self.catalog, account.id, fanfare_catalog::Role::Admin).await;
+        self.caller_of(account.id).await
+    }
+
+    async fn caller_of(&self, account: AccountId) -> Caller {
+        let key = new_key(&self.catalog, account, fanfare_catalog::Role::Admin).await;
         let (channel, bearer) = (|| self.channel.clone(), Bearer(key.clone()));
         Caller {
             tenant: self.catalog.authenticate(&key).unwrap(),
@@ -102,7 +107,7 @@ impl Node {
         let shard = self.catalog.view().account(caller.tenant.account()).unwrap().account.shard.clone();
         let mut batch = RecordBatchBuilder::new(caller.tenant.account(), shard.epoch);
         batch.push(&bytes, parsed.id_hash(), parsed.key_hash());
-        let receipt = self.events.append(batch.finish()).unwrap();
+        let receipt = self.node.events[usize::from(shard.partitions[0])].append(batch.finish()).unwrap();
         timeout(DEADLINE, receipt.committed()).await.expect("it is committed in time").unwrap();
     }
 }
@@ -113,6 +118,12 @@ impl Caller {
         let request = v1::CreateEventTypeRequest { event_type, ..Default::default() };
         let created = answer(self.event_types.clone().create_event_type(request)).await;
         created.unwrap().event_type.unwrap()
+    }
+
+    async fn subscription(&self, subscription: v1::Subscription) -> Result<v1::Subscription, Status> {
+        let request =
+            v1::CreateSubscriptionRequest { subscription: Some(subscription), ..Default::default() };
+        Ok(answer(self.subscriptions.clone().create_subscription(request)).await?.subscription.unwrap())
     }
 
     async fn sink(&self, sink: v1::Sink) -> Result<v1::Sink, Status> {
@@ -149,6 +160,11 @@ async fn damaged(partitions: &[PartitionId]) -> MemoryFileSystem {
 fn webhook(destination: &str) -> v1::Sink {
     let webhook = v1::WebhookSink { destination: destination.to_owned(), ..v1::WebhookSink::default() };
     v1::Sink { kind: Some(v1::sink::Kind::Webhook(webhook)), ..v1::Sink::default() }
+}
+
+fn choice(sink: &v1::Sink, event_type: &str) -> v1::Subscription {
+    let selectors = vec![v1::Selector { r#type: event_type.to_owned(), version: None }];
+    v1::Subscription { sink_id: sink.id.clone(), selectors, ..v1::Subscription::default() }
 }
 
 /// The answer to a call, in time.

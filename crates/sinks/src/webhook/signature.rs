@@ -6,6 +6,7 @@ use std::fmt::Write;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use fanfare_environment::Random;
+use fanfare_model::{ACCOUNT_ATTRIBUTE, Event};
 use hmac::{Hmac, KeyInit, Mac};
 use sha1::Sha1;
 use sha2::{Digest, Sha256};
@@ -78,8 +79,14 @@ impl TwilioSigner {
 /// The `webhook-id` of one event: `evt_` and 32 hex digits of a hash over source and id, the same for every attempt.
 ///
 /// An event's identity is both: two sources may use one id, and a receiver must not take the second event for a repeat.
-pub(super) fn message_id(source: &str, id: &str) -> String {
-    fingerprint("evt_", &[(source, id)])
+pub(super) fn message_id(event: &Event<'_>) -> String {
+    fingerprint("evt_", &Vec::from_iter(identity(event)))
+}
+
+/// Source and id, and the account where the event names one: two subaccounts may use the same source and id.
+pub(super) fn identity<'a>(event: &Event<'a>) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
+    let account = event.text_attribute(ACCOUNT_ATTRIBUTE).map(|account| (ACCOUNT_ATTRIBUTE, account));
+    [(event.source, event.id)].into_iter().chain(account)
 }
 
 /// The `webhook-id` of a batch: the same for the same events in the same order.
@@ -111,6 +118,21 @@ mod tests {
     use fanfare_environment::Environment;
 
     use super::*;
+    use crate::fixture::EventBuilder;
+
+    fn message_id(source: &str, id: &str) -> String {
+        super::message_id(&Event::parse(&EventBuilder::new(id, source, "t").delivery().bytes).unwrap())
+    }
+
+    #[test]
+    fn events_of_two_accounts_have_two_ids() {
+        let event = EventBuilder::new("1", "/shop", "t").delivery().bytes;
+        let id = |byte| {
+            let named = fanfare_model::with_account(&event, fanfare_model::AccountId::from_bytes([byte; 16]));
+            super::message_id(&Event::parse(&named).unwrap())
+        };
+        assert_ne!(id(1), id(2));
+    }
 
     #[test]
     fn twilio_signature_matches_the_published_vector() {
@@ -149,10 +171,10 @@ mod tests {
     fn message_id_stands_for_source_and_id() {
         let known = message_id("/a", "EZf40f22");
         assert_eq!(known, "evt_c51f49fb60dafd7af4c2268e769bddb3");
-        for (source, id) in [("/b", "EZf40f22"), ("/a", "EZf40f23"), ("/aE", "Zf40f22"), ("", "/aEZf40f22")] {
+        for (source, id) in [("/b", "EZf40f22"), ("/a", "EZf40f23"), ("/aE", "Zf40f22"), ("/", "aEZf40f22")] {
             assert_ne!(message_id(source, id), known, "{source} {id}");
         }
-        for id in ["a.b", "a b", "a\r\nb", "ü", "", &"x".repeat(129)] {
+        for id in ["a.b", "a b", "a\r\nb", "ü", &"x".repeat(129)] {
             let message_id = message_id("/a", id);
             let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
             assert!(message_id.len() == 36 && message_id.bytes().all(plain), "{id:?}");

@@ -35,7 +35,7 @@ fn subscription(sink: SinkId, types: &[(&str, Option<u32>)]) -> NewSubscription 
     let types = types
         .iter()
         .map(|(name, version)| SubscribedType { event_type: (*name).to_owned(), schema_version: *version });
-    NewSubscription { description: String::new(), sink, types: types.collect() }
+    NewSubscription { description: String::new(), sink, types: types.collect(), includes_subaccounts: false }
 }
 
 #[tokio::test]

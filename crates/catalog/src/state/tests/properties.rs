@@ -26,7 +26,12 @@ fn change() -> impl Strategy<Value = Change> {
                 event_type: name.clone(),
                 schema_version: expected_revision.map(|_| 1),
             }];
-            let spec = NewSubscription { description: String::new(), sink: sink_id, types };
+            let spec = NewSubscription {
+                description: String::new(),
+                sink: sink_id,
+                types,
+                includes_subaccounts: false,
+            };
             let created = CreatedSubscription { id, spec: spec.clone(), start: StartAt::Time(Timestamp(9)) };
             let (description, document) = (String::new(), "{}".to_owned());
             let compatibility = if pick == 3 { Compatibility::Full } else { Compatibility::default() };

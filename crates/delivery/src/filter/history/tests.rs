@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use fanfare_catalog::{Account, EventType, EventTypeStatus, Schema, SchemaVersion, Shard};
-use fanfare_model::{AccountId, SubscriptionId, Timestamp};
+use fanfare_model::{AccountId, SinkId, StartAt, SubscriptionId, Timestamp};
 use fanfare_partition::AttachedFilter;
 
 use super::*;
@@ -26,7 +26,7 @@ pub(crate) fn attachment(spans: &[(u64, &str)]) -> Attachment {
 fn history(attached: &AttachedFilters) -> FilterHistory {
     let spans = attached.spans.iter();
     let spans = spans.map(|(from, record)| (*from, Filter::from_record(record, |_, _| None)));
-    FilterHistory { revision: attached.revision, spans: spans.collect() }
+    FilterHistory { revision: attached.revision, spans: spans.collect(), includes_subaccounts: false }
 }
 
 /// Those of the types "a" to "f" that are matched at each offset.
@@ -87,6 +87,23 @@ fn longest_matching_pattern_decides_and_exact_types_go_first() {
     }
 }
 
+fn subscription() -> Subscription {
+    Subscription {
+        id: SubscriptionId::from_bytes([1; 16]),
+        account: account().account.id,
+        description: String::new(),
+        sink: SinkId::from_bytes([3; 16]),
+        types: Vec::new(),
+        includes_subaccounts: false,
+        paused: false,
+        start: StartAt::Next,
+        epoch: 1,
+        created: Timestamp(0),
+        updated: Timestamp(0),
+        revision: 1,
+    }
+}
+
 fn account() -> AccountView {
     AccountView {
         account: Account {
@@ -121,12 +138,12 @@ fn history_is_current_until_a_pinned_schema_changes() {
     let record = FilterRecord::from_iter([("order".to_owned(), Some(1))]);
     let attached = AttachedFilters { revision: 1, spans: vec![(Offset::ZERO, record)] };
     let mut account = account();
-    let unpinned = FilterHistory::new(&attached, &account, &cache);
+    let unpinned = FilterHistory::new(&attached, &subscription(), &account, &cache);
     assert!(unpinned.is_current(&attached, &account));
     account.event_types.insert("order".to_owned(), Arc::new(event_type("order", "orders")));
     account.schemas.insert("orders".to_owned(), Arc::new(schema("orders")));
     assert!(!unpinned.is_current(&attached, &account), "the version exists now");
-    let pinned = FilterHistory::new(&attached, &account, &cache);
+    let pinned = FilterHistory::new(&attached, &subscription(), &account, &cache);
     assert!(pinned.is_current(&attached, &account.clone()));
     account.event_types.insert("order".to_owned(), Arc::new(event_type("order", "others")));
     account.schemas.insert("others".to_owned(), Arc::new(schema("others")));

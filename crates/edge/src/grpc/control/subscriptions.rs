@@ -138,6 +138,12 @@ fn merged(mask: &UpdateMask, mut stored: v1::Subscription, given: v1::Subscripti
     mask.assign("description", &mut stored.description, given.description);
     mask.assign("sink_id", &mut stored.sink_id, given.sink_id);
     mask.assign("selectors", &mut stored.selectors, given.selectors);
+    // For the catalog to refuse a change.
+    mask.assign(
+        "receive_events_from_subaccounts",
+        &mut stored.receive_events_from_subaccounts,
+        given.receive_events_from_subaccounts,
+    );
     stored
 }
 
@@ -153,6 +159,7 @@ fn settings(subscription: v1::Subscription) -> SubscriptionSettings {
     SubscriptionSettings {
         description: subscription.description,
         sink_id: subscription.sink_id,
+        includes_subaccounts: subscription.receive_events_from_subaccounts,
         selectors: subscription.selectors.into_iter().map(selector).collect(),
     }
 }
@@ -172,6 +179,7 @@ fn stored_message(subscription: &Subscription) -> v1::Subscription {
         sink_id: subscription.sink.to_string(),
         selectors: subscription.types.iter().map(selector).collect(),
         paused: subscription.paused,
+        receive_events_from_subaccounts: subscription.includes_subaccounts,
         create_time: Some(to_api(subscription.created)),
         update_time: Some(to_api(subscription.updated)),
         etag: subscription.etag(),

@@ -302,7 +302,12 @@ async fn numbers_that_would_miss_a_partition_are_refused() {
         let sink = caller.sink(webhook(HOOK)).await.unwrap().id.parse().unwrap();
         let types =
             vec![fanfare_model::SubscribedType { event_type: "paid".to_owned(), schema_version: None }];
-        let new = fanfare_catalog::NewSubscription { description: String::new(), sink, types };
+        let new = fanfare_catalog::NewSubscription {
+            description: String::new(),
+            sink,
+            types,
+            includes_subaccounts: false,
+        };
         let created = node.catalog.create_subscription(caller.tenant, new, fanfare_model::StartAt::Next);
         let id = created.await.unwrap().id.to_string();
         let request = GetSubscriptionStatsRequest { id };

@@ -1,0 +1,73 @@
+//! One subscription for the events of an account and of its subaccounts.
+
+use std::collections::BTreeSet;
+
+use fanfare_model::{ACCOUNT_ATTRIBUTE, Event};
+
+use super::*;
+
+const FAMILY: &str = "https://example.com/family";
+
+async fn subaccount(node: &Node, parent: &Caller, name: &str) -> Caller {
+    node.caller_of(node.catalog.create_subaccount(parent.tenant.account(), name).await.unwrap().id).await
+}
+
+async fn to_family(caller: &Caller) -> v1::Subscription {
+    let sink = caller.sink(webhook(FAMILY)).await.unwrap();
+    v1::Subscription { receive_events_from_subaccounts: true, ..choice(&sink, "*") }
+}
+
+/// The accounts that these deliveries name.
+async fn accounts(node: &Node, deliveries: std::ops::Range<usize>) -> BTreeSet<AccountId> {
+    let sink = node.network.sink(FAMILY);
+    let delivered = timeout(DEADLINE, sink.delivered_when(|all| all.len() >= deliveries.end)).await.unwrap();
+    let named = delivered[deliveries.start..].iter().map(|delivery| {
+        Event::parse(&delivery.bytes).unwrap().text_attribute(ACCOUNT_ATTRIBUTE).unwrap().parse().unwrap()
+    });
+    named.collect()
+}
+
+#[tokio::test]
+async fn a_family_is_received_from_every_partition_live_and_from_the_log_and_nobody_else() {
+    let catalog = CatalogOptions { partitions: 2, ..CatalogOptions::default() };
+    let node = Node::of(crate::tests::Node::start(NodeOptions { catalog, ..NodeOptions::default() }).await);
+    let mut parent = node.caller("parent").await;
+    let id = parent.subscription(to_family(&parent).await).await.unwrap().id;
+    let own = parent.sink(webhook("https://example.com/own")).await.unwrap();
+    let own = parent.subscription(choice(&own, "*")).await.unwrap().id;
+    let (far, near) = (subaccount(&node, &parent, "far").await, subaccount(&node, &parent, "near").await);
+    let stranger = node.caller("stranger").await;
+    for caller in [&stranger, &far, &near, &parent] {
+        node.publish(caller, "paid", "same").await;
+    }
+    let family = BTreeSet::from([&far, &near, &parent].map(|caller| caller.tenant.account()));
+    assert_eq!(accounts(&node, 0..3).await, family);
+    for (id, matched) in [(id.clone(), 3), (own, 1)] {
+        let stats = parent.subscriptions.get_subscription_stats(v1::GetSubscriptionStatsRequest { id });
+        assert_eq!(answer(stats).await.unwrap().stats.unwrap().matched, matched);
+    }
+
+    node.catalog.delete_account(far.tenant.account()).await.unwrap();
+    let start = Some(v1::StartPosition { start: Some(v1::start_position::Start::Earliest(())) });
+    let seek = v1::SeekSubscriptionRequest { id: id.clone(), start, ..Default::default() };
+    answer(parent.subscriptions.seek_subscription(seek)).await.unwrap();
+    assert_eq!(accounts(&node, 3..6).await, family);
+
+    let delete = v1::DeleteSubscriptionRequest { id: id.clone(), ..Default::default() };
+    answer(parent.subscriptions.delete_subscription(delete)).await.unwrap();
+    assert!(node.node.events.iter().all(|partition| partition.attachment(id.parse().unwrap()).is_none()));
+}
+
+#[tokio::test]
+async fn a_subaccount_cannot_subscribe_to_its_family() {
+    let node = Node::new().await;
+    let mut child = subaccount(&node, &node.caller("parent").await, "child").await;
+    let wanted = to_family(&child).await;
+    let refused = child.subscription(wanted.clone()).await.unwrap_err();
+    assert_eq!(field(&refused), "subscription.receive_events_from_subaccounts");
+    let own = v1::Subscription { receive_events_from_subaccounts: false, ..wanted.clone() };
+    let subscription = Some(v1::Subscription { id: child.subscription(own).await.unwrap().id, ..wanted });
+    let update = v1::UpdateSubscriptionRequest { subscription, update_mask: None };
+    let refused = answer(child.subscriptions.update_subscription(update)).await.unwrap_err();
+    assert_eq!(field(&refused), "subscription.receive_events_from_subaccounts");
+}
