@@ -100,8 +100,14 @@ impl Account {
         for name in TYPES {
             if control.event_type(tenant, name).is_err() {
                 let description = String::new();
-                let settings =
-                    EventTypeSettings { name: name.to_owned(), description, schema: None, status: None };
+                let settings = EventTypeSettings {
+                    name: name.to_owned(),
+                    description,
+                    schema: None,
+                    status: None,
+                    is_system: false,
+                    sink_kinds: [].into(),
+                };
                 control.create_event_type(tenant, settings).await?;
             }
         }

@@ -207,6 +207,9 @@ impl Change {
             Self::CreateSink { sink, .. } | Self::UpdateSink { sink, .. } => sink.signs_as_account(),
             Self::CreateSubscription { subscription, .. } => subscription.spec.is_open_ended(),
             Self::UpdateSubscription { spec, .. } => spec.is_open_ended(),
+            Self::CreateEventType { event_type, .. } | Self::UpdateEventType { event_type, .. } => {
+                event_type.is_system || !event_type.sink_kinds.is_empty()
+            }
             Self::SetLimits(limits) => limits.has_rates(),
             Self::Cluster(ClusterChange::OwnLimits { limits, .. }) if limits.has_rates() => true,
             Self::Cluster(_) => return CLUSTER_CHANGES,

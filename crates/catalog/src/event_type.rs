@@ -1,6 +1,6 @@
 //! Event types and the schemas their data is held to.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use fanfare_model::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -29,6 +29,12 @@ pub struct EventType {
     /// Id of the schema that events are validated against.
     pub schema: Option<String>,
     pub status: EventTypeStatus,
+    /// Every account may publish and subscribe it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_system: bool,
+    /// The kinds of sinks for which a subscription may name it; all if empty.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub sink_kinds: BTreeSet<String>,
     pub created: Timestamp,
     pub updated: Timestamp,
     /// The catalog's revision at the last change.
@@ -43,6 +49,12 @@ pub struct NewEventType {
     pub description: String,
     pub schema: Option<String>,
     pub status: EventTypeStatus,
+    /// Every account may publish and subscribe it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_system: bool,
+    /// The kinds of sinks for which a subscription may name it; all if empty.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub sink_kinds: BTreeSet<String>,
 }
 
 /// A named JSON Schema of one account.

@@ -45,7 +45,7 @@ pub use event_type::{
 pub use key::{NewKey, Tenant, key_text};
 pub use request::{RequestId, RequestRecord, RequestedObject};
 pub use subscription::{NewSink, NewSubscription, SinkChange};
-pub use view::{AccountView, View};
+pub use view::{AccountView, SystemTypes, View};
 #[cfg(test)]
 pub(crate) use view_store::RebuildReason;
 pub(crate) use view_store::ViewStart;

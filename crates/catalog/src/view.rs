@@ -19,6 +19,31 @@ pub struct AccountView {
     /// Carried-out requests by the ids that their callers chose.
     #[serde(default)]
     pub requests: BTreeMap<String, Arc<RequestRecord>>,
+    /// The same in every account. Its own types and schemas go before those of the same name.
+    #[serde(skip)]
+    pub system: Arc<SystemTypes>,
+}
+
+/// The event types that all accounts share, and their schemas. Derived from the one account that owns them.
+#[derive(Debug, Default, PartialEq)]
+pub struct SystemTypes {
+    /// None while there is no such type.
+    pub owner: Option<AccountId>,
+    pub event_types: BTreeMap<String, Arc<EventType>>,
+    pub schemas: BTreeMap<String, Arc<Schema>>,
+}
+
+impl SystemTypes {
+    fn of(account: &AccountView) -> Self {
+        let mut system = Self::default();
+        for event_type in account.event_types.values().filter(|event_type| event_type.is_system) {
+            system.owner = Some(account.account.id);
+            system.event_types.insert(event_type.name.clone(), event_type.clone());
+            let schema = event_type.schema.as_ref().and_then(|id| account.schemas.get(id));
+            system.schemas.extend(schema.map(|schema| (schema.id.clone(), schema.clone())));
+        }
+        system
+    }
 }
 
 impl AccountView {
@@ -31,7 +56,27 @@ impl AccountView {
             subscriptions: BTreeMap::new(),
             keys: BTreeMap::new(),
             requests: BTreeMap::new(),
+            system: Arc::default(),
         }
+    }
+
+    /// An event type that the account may use: its own, or a system type.
+    #[must_use]
+    pub fn event_type(&self, name: &str) -> Option<&Arc<EventType>> {
+        self.event_types.get(name).or_else(|| self.system.event_types.get(name))
+    }
+
+    /// A schema that the account may read: its own, or that of a system type.
+    #[must_use]
+    pub fn schema(&self, id: &str) -> Option<&Arc<Schema>> {
+        self.schemas.get(id).or_else(|| self.system.schemas.get(id))
+    }
+
+    /// The schema that events of the type are validated against, which is one of the type's owner.
+    #[must_use]
+    pub fn schema_of(&self, event_type: &EventType) -> Option<&Arc<Schema>> {
+        let schemas = if event_type.is_system { &self.system.schemas } else { &self.schemas };
+        schemas.get(event_type.schema.as_ref()?)
     }
 
     /// True if the account and all its objects name `id` as theirs.
@@ -66,7 +111,7 @@ impl View {
         self.account(*self.keys.get(&id)?)?.keys.get(&id)
     }
 
-    /// A view of `accounts`, its index of keys derived from them.
+    /// A view of `accounts`, its index of keys and its system types derived from them.
     pub(crate) fn of(
         revision: u64,
         cluster: Arc<ClusterView>,
@@ -76,6 +121,20 @@ impl View {
             .iter()
             .flat_map(|(account, view)| view.keys.keys().map(|key| (*key, *account)))
             .collect();
-        Self { revision, accounts, keys: Arc::new(keys), cluster }
+        let owner = accounts.values().find_map(|account| SystemTypes::of(account).owner);
+        let mut view = Self { revision, accounts, keys: Arc::new(keys), cluster };
+        if let Some(owner) = owner {
+            view.share_types_of(owner);
+        }
+        view
+    }
+
+    /// Gives every account the system types of `id`, if these have changed. Types of any other account change nothing.
+    pub(crate) fn share_types_of(&mut self, id: AccountId) {
+        let Some(account) = self.account(id) else { return };
+        let system = Arc::new(SystemTypes::of(account));
+        if system != account.system && account.system.owner.is_none_or(|owner| owner == id) {
+            self.accounts.values_mut().for_each(|account| Arc::make_mut(account).system = system.clone());
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! `fanfare type`: event types.
 
+mod twilio;
+
 use clap::{Args, Subcommand, ValueEnum};
 use fanfare_client::{Client, time};
 use fanfare_proto::v1::{self, EventTypeStatus};
@@ -24,6 +26,8 @@ pub enum EventTypeCommand {
     Update(UpdateArguments),
     /// Delete an event type that no subscription names
     Delete { name: String },
+    /// Create the types and schemas of Twilio's messages and error logs as system types; needs an operator's key
+    LoadTwilio,
 }
 
 #[derive(Args, Debug)]
@@ -35,6 +39,12 @@ pub struct CreateEventTypeArguments {
     schema: String,
     #[arg(long, default_value = "", value_name = "TEXT")]
     description: String,
+    /// Share the type and its schema with all accounts; needs an operator's key
+    #[arg(long)]
+    system: bool,
+    /// Let subscriptions name the type only for sinks of these kinds [default: all]
+    #[arg(long, value_name = "KIND,...", value_delimiter = ',')]
+    sink_kinds: Vec<String>,
 }
 
 #[derive(Args, Debug)]
@@ -48,6 +58,12 @@ pub struct UpdateArguments {
     /// Lifecycle status of the type
     #[arg(long, value_enum)]
     status: Option<Status>,
+    /// Share the type and its schema with all accounts, or no longer
+    #[arg(long, value_name = "true|false")]
+    system: Option<bool>,
+    /// Let subscriptions name the type only for sinks of these kinds; "" is all
+    #[arg(long, value_name = "KIND,...")]
+    sink_kinds: Option<String>,
 }
 
 /// Lifecycle status of an event type.
@@ -88,6 +104,8 @@ impl OutputRecord for v1::EventType {
             .with("description", &self.description)
             .with("schemaId", &self.schema_id)
             .with("status", &self.status().as_str_name())
+            .with("system", &self.system)
+            .with("sinkKinds", &self.sink_kinds)
             .with("createTime", &time::text(self.create_time.as_ref()))
             .with("updateTime", &time::text(self.update_time.as_ref()))
             .with("etag", &self.etag)
@@ -101,6 +119,7 @@ pub(crate) async fn run(command: EventTypeCommand, session: &Session) -> Result<
         EventTypeCommand::Get { name } => session.output.record(&fetch(&name, session).await?),
         EventTypeCommand::List(limit) => list(&limit, session).await,
         EventTypeCommand::Update(arguments) => update(arguments, session).await,
+        EventTypeCommand::LoadTwilio => twilio::load(session).await,
         EventTypeCommand::Delete { name } => delete(name, session).await,
     }
 }
@@ -111,6 +130,8 @@ async fn create(arguments: CreateEventTypeArguments, session: &Session) -> Resul
         name: arguments.name,
         description: arguments.description,
         schema_id: arguments.schema,
+        system: arguments.system,
+        sink_kinds: arguments.sink_kinds,
         ..v1::EventType::default()
     };
     let request =
@@ -158,6 +179,14 @@ async fn update(arguments: UpdateArguments, session: &Session) -> Result<(), Fai
     if let Some(status) = arguments.status {
         event_type.set_status(status.into());
         paths.push("status".to_owned());
+    }
+    if let Some(system) = arguments.system {
+        event_type.system = system;
+        paths.push("system".to_owned());
+    }
+    if let Some(kinds) = arguments.sink_kinds {
+        event_type.sink_kinds = kinds.split_terminator(',').map(str::to_owned).collect();
+        paths.push("sink_kinds".to_owned());
     }
     let attempted = format!("update event type {}", arguments.name);
     let request =

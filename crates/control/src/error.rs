@@ -19,6 +19,10 @@ pub enum ControlError {
     /// A key that may not be made, renewed or ended by this tenant's.
     #[error("a key of role {} may not make, rotate or revoke one of role {}", .own.name(), .wanted.name())]
     RoleExceeded { own: Role, wanted: Role },
+    #[error(
+        "system types and their schemas are shared by all accounts: change them with an operator's key of the account that owns them"
+    )]
+    SystemType,
     /// A change that the catalog did not make, or an object that it does not have.
     #[error(transparent)]
     Catalog(#[from] ChangeError),

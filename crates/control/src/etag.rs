@@ -137,6 +137,8 @@ mod tests {
             created: Timestamp(1),
             updated: Timestamp(1),
             revision: 7,
+            is_system: false,
+            sink_kinds: [].into(),
         };
         assert_eq!(one.etag().len(), 32);
         assert_eq!(EventType { revision: 8, ..one.clone() }.etag(), one.etag());

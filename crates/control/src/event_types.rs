@@ -1,8 +1,8 @@
 //! Event types: the names that events are published under and subscriptions choose.
 
-use std::{ops::Bound, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
-use fanfare_catalog::{ChangeError, EventType, EventTypeStatus, NewEventType, ObjectKind, Tenant};
+use fanfare_catalog::{ChangeError, EventType, EventTypeStatus, NewEventType, ObjectKind, Role, Tenant};
 
 use crate::{
     control::{Control, UpdateRounds, check_name},
@@ -19,6 +19,10 @@ pub struct EventTypeSettings {
     pub schema: Option<String>,
     /// Available if absent from a new event type; required in an update.
     pub status: Option<EventTypeStatus>,
+    /// Shared by all accounts. Operators alone make and change such types.
+    pub is_system: bool,
+    /// All if empty.
+    pub sink_kinds: BTreeSet<String>,
 }
 
 impl Control {
@@ -29,6 +33,9 @@ impl Control {
         tenant: Tenant,
         settings: EventTypeSettings,
     ) -> Result<Arc<EventType>, ControlError> {
+        if settings.is_system {
+            check_system_change(self, tenant)?;
+        }
         let status = settings.status.unwrap_or(EventTypeStatus::Available);
         Ok(self.catalog.create_event_type(tenant, with_status(settings, status)).await?)
     }
@@ -37,7 +44,7 @@ impl Control {
     /// If the account has no such event type.
     pub fn event_type(&self, tenant: Tenant, name: &str) -> Result<Arc<EventType>, ControlError> {
         check_name("name", name)?;
-        let event_type = self.account(tenant)?.event_types.get(name).cloned();
+        let event_type = self.account(tenant)?.event_type(name).cloned();
         let unknown = || ChangeError::NotFound { kind: ObjectKind::EventType, name: name.to_owned() };
         Ok(event_type.ok_or_else(unknown)?)
     }
@@ -50,8 +57,7 @@ impl Control {
         request: &ListRequest<String>,
     ) -> Result<Listed<Arc<EventType>, String>, ControlError> {
         let account = self.account(tenant)?;
-        let event_types = account.event_types.range::<String, _>((request.start(), Bound::Unbounded));
-        Ok(request.page(event_types.map(|(name, event_type)| (name.clone(), event_type.clone()))))
+        Ok(request.page_of_both(&account.event_types, &account.system.event_types))
     }
 
     /// Changes an event type to what `change` makes of the stored one. `etag` is that of the state that was read;
@@ -71,6 +77,9 @@ impl Control {
         loop {
             let stored = self.event_type(tenant, name)?;
             let settings = change(&stored)?;
+            if stored.is_system || settings.is_system {
+                check_system_change(self, tenant)?;
+            }
             let status = settings.status.ok_or_else(|| FieldViolation::required("event_type.status"))?;
             let expected = Some(rounds.expected(&*stored)?);
             match self.catalog.update_event_type(tenant, with_status(settings, status), expected).await {
@@ -89,11 +98,20 @@ impl Control {
         etag: &str,
     ) -> Result<(), ControlError> {
         let stored = self.event_type(tenant, name)?;
+        if stored.is_system {
+            check_system_change(self, tenant)?;
+        }
         Ok(self.catalog_at(tenant, etag, &*stored)?.delete_event_type(tenant, name).await?)
     }
 }
 
+/// Refuses a change of a system type or of its schema, which all accounts would feel, to all but the operators that own them.
+pub(crate) fn check_system_change(control: &Control, tenant: Tenant) -> Result<(), ControlError> {
+    let is_owner = control.account(tenant)?.system.owner.is_none_or(|owner| owner == tenant.account());
+    if is_owner && tenant.role() == Role::Operator { Ok(()) } else { Err(ControlError::SystemType) }
+}
+
 fn with_status(settings: EventTypeSettings, status: EventTypeStatus) -> NewEventType {
-    let EventTypeSettings { name, description, schema, .. } = settings;
-    NewEventType { name, description, schema, status }
+    let EventTypeSettings { name, description, schema, is_system, sink_kinds, .. } = settings;
+    NewEventType { name, description, schema, status, is_system, sink_kinds }
 }

@@ -1,6 +1,6 @@
 //! Lists in pages: a page begins after the last key of the one before, so that changes in between lose nothing.
 
-use std::ops::Bound;
+use std::{collections::BTreeMap, ops::Bound};
 
 /// Part of a list to read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +22,17 @@ pub struct Listed<T, K> {
 impl<K> ListRequest<K> {
     pub(crate) fn start(&self) -> Bound<&K> {
         self.after.as_ref().map_or(Bound::Unbounded, Bound::Excluded)
+    }
+
+    /// Takes a page of an account's own objects and of the system's; an own one hides one of the same name.
+    pub(crate) fn page_of_both<T: Clone>(&self, own: &BTreeMap<K, T>, system: &BTreeMap<K, T>) -> Listed<T, K>
+    where
+        K: Clone + Ord,
+    {
+        let rest = (self.start(), Bound::Unbounded);
+        let mut both: BTreeMap<_, _> = system.range::<K, _>(rest).collect();
+        both.extend(own.range::<K, _>(rest).take(self.limit.saturating_add(1)));
+        self.page(both.into_iter().map(|(key, item)| (key.clone(), item.clone())))
     }
 
     /// Takes a page of `items`, which begin after `after`.

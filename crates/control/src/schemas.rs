@@ -1,6 +1,6 @@
 //! Schemas: named JSON Schemas with immutable versions.
 
-use std::{ops::Bound, sync::Arc};
+use std::sync::Arc;
 
 use fanfare_catalog::{
     ChangeError, ObjectKind, Schema, SchemaSettings, SchemaVersion, Tenant,
@@ -11,6 +11,7 @@ use fanfare_model::{SubscribedType, SubscriptionId};
 use crate::{
     control::{Control, UpdateRounds, check_name},
     error::{ControlError, FieldViolation},
+    event_types::check_system_change,
     list::{ListRequest, Listed},
 };
 
@@ -51,7 +52,7 @@ impl Control {
         self.check_document(document).await?;
         let mut rounds = UpdateRounds::new("");
         loop {
-            let stored = self.schema(tenant, id)?;
+            let stored = changeable(self, tenant, id)?;
             if !self.catalog.is_repeat() {
                 self.check_compatibility(&stored, document).await?;
             }
@@ -71,7 +72,7 @@ impl Control {
     /// If the account has no such schema.
     pub fn schema(&self, tenant: Tenant, id: &str) -> Result<Arc<Schema>, ControlError> {
         check_name("id", id)?;
-        let schema = self.account(tenant)?.schemas.get(id).cloned();
+        let schema = self.account(tenant)?.schema(id).cloned();
         Ok(schema.ok_or_else(|| ChangeError::NotFound { kind: ObjectKind::Schema, name: id.to_owned() })?)
     }
 
@@ -98,8 +99,7 @@ impl Control {
         request: &ListRequest<String>,
     ) -> Result<Listed<Arc<Schema>, String>, ControlError> {
         let account = self.account(tenant)?;
-        let schemas = account.schemas.range::<String, _>((request.start(), Bound::Unbounded));
-        Ok(request.page(schemas.map(|(id, schema)| (id.clone(), schema.clone()))))
+        Ok(request.page_of_both(&account.schemas, &account.system.schemas))
     }
 
     /// # Errors
@@ -133,7 +133,7 @@ impl Control {
         check_name("schema.id", id)?;
         let mut rounds = UpdateRounds::new(etag);
         loop {
-            let stored = self.schema(tenant, id)?;
+            let stored = changeable(self, tenant, id)?;
             let expected = Some(rounds.expected(&*stored)?);
             match self.catalog.update_schema(tenant, id, change(&stored), expected).await {
                 Err(error) if rounds.goes_on_after(&error) => {}
@@ -145,7 +145,7 @@ impl Control {
     /// # Errors
     /// If there is no such schema, it is not as `etag` says, an event type uses it, or the catalog refuses the change.
     pub async fn delete_schema(&self, tenant: Tenant, id: &str, etag: &str) -> Result<(), ControlError> {
-        let stored = self.schema(tenant, id)?;
+        let stored = changeable(self, tenant, id)?;
         Ok(self.catalog_at(tenant, etag, &*stored)?.delete_schema(tenant, id).await?)
     }
 
@@ -170,6 +170,16 @@ impl Control {
         let document = document.to_owned();
         Ok(self.environment.run_blocking(move || json_schema::compile(&document).map(drop)).await?)
     }
+}
+
+/// The schema, if the tenant may change it.
+fn changeable(control: &Control, tenant: Tenant, id: &str) -> Result<Arc<Schema>, ControlError> {
+    let account = control.account(tenant)?;
+    let is_hidden = account.schemas.contains_key(id) && account.system.owner != Some(tenant.account());
+    if account.system.schemas.contains_key(id) && !is_hidden {
+        check_system_change(control, tenant)?;
+    }
+    control.schema(tenant, id)
 }
 
 /// The subscriptions that chose a type whose events are validated by the schema. Each keeps its version.
@@ -199,7 +209,7 @@ pub fn schema_document(
     number: u32,
 ) -> Option<Arc<str>> {
     let view = control.catalog.view();
-    let schema = view.account(account_id.parse().ok()?)?.schemas.get(schema_id)?;
+    let schema = view.account(account_id.parse().ok()?)?.schema(schema_id)?;
     Some(schema.version(number)?.document.clone())
 }
 

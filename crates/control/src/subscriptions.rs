@@ -249,10 +249,7 @@ fn new_subscription(
 /// The selector with the version that it stands for at this time. The catalog refuses types and versions that do not
 /// exist.
 fn resolved(account: &AccountView, Selector { event_type, version }: Selector) -> SubscribedType {
-    let latest = || {
-        let schema = account.event_types.get(&event_type)?.schema.as_ref()?;
-        Some(account.schemas.get(schema)?.latest_version())
-    };
+    let latest = || Some(account.schema_of(account.event_type(&event_type)?)?.latest_version());
     let schema_version = match version {
         SelectorVersion::Latest => latest(),
         SelectorVersion::Pinned(version) => Some(version),

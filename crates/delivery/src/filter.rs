@@ -135,9 +135,8 @@ fn pinned_document<'a>(
     event_type: &str,
     version: u32,
 ) -> Option<(&'a str, &'a Arc<str>)> {
-    let schema_id = account.event_types.get(event_type)?.schema.as_deref()?;
-    let index = usize::try_from(version.checked_sub(1)?).ok()?;
-    Some((schema_id, &account.schemas.get(schema_id)?.versions.get(index)?.document))
+    let schema = account.schema_of(account.event_type(event_type)?)?;
+    Some((&schema.id, &schema.version(version)?.document))
 }
 
 fn has_prefix(event_type: &str, prefix: &str) -> bool {

@@ -232,7 +232,14 @@ impl Node {
 
     async fn event_type(&self, caller: &Caller, name: &str, schema: Option<&str>, status: EventTypeStatus) {
         let schema = schema.map(str::to_owned);
-        let new = NewEventType { name: name.to_owned(), description: String::new(), schema, status };
+        let new = NewEventType {
+            name: name.to_owned(),
+            description: String::new(),
+            schema,
+            status,
+            is_system: false,
+            sink_kinds: [].into(),
+        };
         self.catalog.create_event_type(caller.tenant, new).await.unwrap();
     }
 

@@ -86,7 +86,7 @@ impl<'view> Validation<'view> {
         if let Some(last) = self.last_type.filter(|last| last.name == name) {
             return Ok(last);
         }
-        let Some(event_type) = self.view.event_types.get(name) else {
+        let Some(event_type) = self.view.event_type(name) else {
             return Err(Refusal::TypeUnknown { event_type: excerpt(name).to_owned() });
         };
         match event_type.status {
@@ -106,7 +106,7 @@ impl<'view> Validation<'view> {
         event_type: &EventType,
         dataschema: Option<&str>,
     ) -> Result<Option<SchemaRef<'view>>, Refusal> {
-        let Some(schema) = event_type.schema.as_ref().and_then(|id| self.view.schemas.get(id)) else {
+        let Some(schema) = self.view.schema_of(event_type) else {
             return Ok(None);
         };
         let latest = u32::try_from(schema.versions.len()).expect("versions are numbered by u32");

@@ -46,6 +46,9 @@ pub enum SinkConfig {
 }
 
 impl SinkConfig {
+    /// Every name that [`Self::kind`] gives.
+    pub const KINDS: &[&str] = &["webhook", "kinesis", "segment"];
+
     /// The kind's name in metrics, logs and the API.
     #[must_use]
     pub fn kind(&self) -> &'static str {

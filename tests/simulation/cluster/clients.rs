@@ -83,6 +83,8 @@ impl Cluster {
                 description: String::new(),
                 schema: None,
                 status: None,
+                is_system: false,
+                sink_kinds: [].into(),
             };
             let tenant = self.accounts()[0].tenant;
             let made = timeout(PATIENCE, life.node.control.create_event_type(tenant, settings)).await;

@@ -133,7 +133,14 @@ impl Node {
 
 fn event_type(name: &str) -> NewEventType {
     let (name, description) = (name.to_owned(), "for a test".to_owned());
-    NewEventType { name, description, schema: None, status: EventTypeStatus::Available }
+    NewEventType {
+        name,
+        description,
+        schema: None,
+        status: EventTypeStatus::Available,
+        is_system: false,
+        sink_kinds: [].into(),
+    }
 }
 
 fn copy(from: &Path, to: &Path) -> io::Result<()> {

@@ -45,6 +45,9 @@ pub(super) fn delete(draft: &mut Draft<'_>, id: AccountId) -> Result<Object, Cha
     if let Some(key) = view.keys.values().find(operator) {
         return in_use(format!("the operator key {}: revoke it first", key.id));
     }
+    if view.system.owner == Some(id) {
+        return in_use("every account, for its system types: delete those first".to_owned());
+    }
     let keys = Arc::make_mut(&mut draft.view.keys);
     keys.retain(|_, owner| *owner != id);
     draft.view.accounts.remove(&id);
@@ -82,6 +85,10 @@ fn put(draft: &mut Draft<'_>, new: NewAccount) -> Arc<Account> {
     let partition = u16::try_from(turn).expect("a remainder of a u16 is a u16");
     let shard = Shard { epoch: 1, partitions: vec![partition] };
     let account = Account { id: new.id, name: new.name, shard, created: draft.now, parent: new.parent };
-    draft.view.accounts.insert(account.id, Arc::new(AccountView::new(account.clone())));
+    let system = draft.view.accounts.values().next().map(|other| other.system.clone()).unwrap_or_default();
+    draft
+        .view
+        .accounts
+        .insert(account.id, Arc::new(AccountView { system, ..AccountView::new(account.clone()) }));
     Arc::new(account)
 }

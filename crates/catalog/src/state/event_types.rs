@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use fanfare_model::AccountId;
+use fanfare_model::{AccountId, SinkConfig, Subscription};
 
 use super::{Draft, Object, check_limit, check_revision};
-use crate::{AccountView, ChangeError, EventType, NewEventType, ObjectKind, names};
+use crate::{AccountView, ChangeError, EventType, NewEventType, ObjectKind, View, names};
 
 const KIND: ObjectKind = ObjectKind::EventType;
 
@@ -17,13 +17,23 @@ impl Draft<'_> {
     ) -> Result<Object, ChangeError> {
         let view = self.account(account)?;
         check(view, &new)?;
-        if view.event_types.contains_key(&new.name) {
+        if view.event_type(&new.name).is_some() {
             return Err(ChangeError::Exists { kind: KIND, name: new.name });
         }
         check_limit(KIND, view.event_types.len(), self.view.cluster.limits_of(account).event_types_max)?;
         let (created, revision) = (self.now, self.revision());
-        let NewEventType { name, description, schema, status } = new;
-        let event_type = EventType { name, description, schema, status, created, updated: created, revision };
+        let NewEventType { name, description, schema, status, is_system, sink_kinds } = new;
+        let event_type = EventType {
+            name,
+            description,
+            schema,
+            status,
+            is_system,
+            sink_kinds,
+            created,
+            updated: created,
+            revision,
+        };
         self.put_event_type(account, event_type)
     }
 
@@ -38,11 +48,24 @@ impl Draft<'_> {
         check_revision(KIND, &new.name, expected_revision, old.revision)?;
         check(view, &new)?;
         if old.schema != new.schema {
-            check_unpinned(view, old)?;
+            check_unpinned(self.view, view, old)?;
+        }
+        if old.is_system && !new.is_system {
+            check_unused(old, users(self.view, view, old).find(|user| user.account != account))?;
         }
         let (created, updated, revision) = (old.created, self.now, self.revision());
-        let NewEventType { name, description, schema, status } = new;
-        let event_type = EventType { name, description, schema, status, created, updated, revision };
+        let NewEventType { name, description, schema, status, is_system, sink_kinds } = new;
+        let event_type = EventType {
+            name,
+            description,
+            schema,
+            status,
+            is_system,
+            sink_kinds,
+            created,
+            updated,
+            revision,
+        };
         self.put_event_type(account, event_type)
     }
 
@@ -52,19 +75,18 @@ impl Draft<'_> {
         name: String,
     ) -> Result<Object, ChangeError> {
         let view = self.account(account)?;
-        check_revision(KIND, &name, self.expected_revision, find(view, &name)?.revision)?;
-        let user =
-            view.subscriptions.values().find(|user| user.types.iter().any(|one| one.event_type == name));
-        if let Some(user) = user {
-            return Err(ChangeError::InUse { kind: KIND, name, by: format!("subscription {}", user.id) });
-        }
+        let stored = find(view, &name)?;
+        check_revision(KIND, &name, self.expected_revision, stored.revision)?;
+        check_unused(stored, users(self.view, view, stored).next())?;
         self.edit(account)?.event_types.remove(&name);
+        self.view.share_types_of(account);
         Ok(Object::Nothing)
     }
 
     fn put_event_type(&mut self, account: AccountId, event_type: EventType) -> Result<Object, ChangeError> {
         let event_type = Arc::new(event_type);
         self.edit(account)?.event_types.insert(event_type.name.clone(), event_type.clone());
+        self.view.share_types_of(account);
         Ok(Object::EventType(event_type))
     }
 }
@@ -77,6 +99,15 @@ fn find<'a>(view: &'a AccountView, name: &str) -> Result<&'a EventType, ChangeEr
 fn check(view: &AccountView, new: &NewEventType) -> Result<(), ChangeError> {
     names::check_event_type("event_type.name", &new.name)?;
     names::check_description("event_type.description", &new.description)?;
+    if let Some(owner) = view.system.owner.filter(|owner| new.is_system && *owner != view.account.id) {
+        let problem =
+            format!("is for account {owner}, which has the other system types: use a key of that one");
+        return Err(ChangeError::invalid("event_type.system", problem));
+    }
+    if new.sink_kinds.iter().any(|kind| !SinkConfig::KINDS.contains(&kind.as_str())) {
+        let problem = format!("names an unknown kind: choose among {}", SinkConfig::KINDS.join(", "));
+        return Err(ChangeError::invalid("event_type.sink_kinds", problem));
+    }
     match &new.schema {
         Some(schema) if !view.schemas.contains_key(schema) => {
             let problem = format!("schema {schema:?} does not exist: create it first, or name none");
@@ -86,9 +117,34 @@ fn check(view: &AccountView, new: &NewEventType) -> Result<(), ChangeError> {
     }
 }
 
+/// The subscriptions that name a type of `owner`, in whatever account.
+fn users<'a>(
+    all: &'a View,
+    owner: &'a AccountView,
+    event_type: &'a EventType,
+) -> impl Iterator<Item = &'a Arc<Subscription>> {
+    let name = &event_type.name;
+    let others = all
+        .accounts
+        .values()
+        .filter(move |other| event_type.is_system && !other.event_types.contains_key(name));
+    let subscriptions =
+        owner.subscriptions.values().chain(others.flat_map(|other| other.subscriptions.values()));
+    subscriptions.filter(move |user| user.types.iter().any(|one| one.event_type == *name))
+}
+
+fn check_unused(event_type: &EventType, user: Option<&Arc<Subscription>>) -> Result<(), ChangeError> {
+    let Some(user) = user else { return Ok(()) };
+    Err(ChangeError::InUse {
+        kind: KIND,
+        name: event_type.name.clone(),
+        by: format!("subscription {}", user.id),
+    })
+}
+
 /// A pinned version number means nothing under another schema.
-fn check_unpinned(view: &AccountView, event_type: &EventType) -> Result<(), ChangeError> {
-    for user in view.subscriptions.values() {
+fn check_unpinned(all: &View, view: &AccountView, event_type: &EventType) -> Result<(), ChangeError> {
+    for user in users(all, view, event_type) {
         let pin = user.types.iter().find(|one| one.event_type == event_type.name);
         if let Some(version) = pin.and_then(|one| one.schema_version) {
             let name = event_type.schema.clone().unwrap_or_default();

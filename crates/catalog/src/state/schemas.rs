@@ -83,6 +83,7 @@ impl Draft<'_> {
     fn put_schema(&mut self, account: AccountId, schema: Schema) -> Result<Object, ChangeError> {
         let schema = Arc::new(schema);
         self.edit(account)?.schemas.insert(schema.id.clone(), schema.clone());
+        self.view.share_types_of(account);
         Ok(Object::Schema(schema))
     }
 }
@@ -94,7 +95,7 @@ fn find<'a>(view: &'a AccountView, id: &str) -> Result<&'a Schema, ChangeError> 
 
 /// Refuses a schema that exists already, or for which the account has no room.
 fn check_new(view: &AccountView, limits: AccountLimits, schema: &Schema) -> Result<(), ChangeError> {
-    if view.schemas.contains_key(&schema.id) {
+    if view.schema(&schema.id).is_some() {
         return Err(ChangeError::Exists { kind: KIND, name: schema.id.clone() });
     }
     check_limit(KIND, view.schemas.len(), limits.schemas_max)?;

@@ -9,8 +9,8 @@ use fanfare_model::{AccountId, StartAt, SubscribedType, Subscription, Subscripti
 
 use super::{Draft, Object, check_limit, check_revision};
 use crate::{
-    AccountView, ChangeError, EventTypeStatus, NewSubscription, ObjectKind, command::CreatedSubscription,
-    names,
+    AccountView, ChangeError, EventTypeStatus, NewSubscription, ObjectKind, Schema,
+    command::CreatedSubscription, names,
 };
 
 const KIND: ObjectKind = ObjectKind::Subscription;
@@ -144,10 +144,10 @@ fn check(
     }
     let held = stored.map_or(&[][..], |stored| &stored.types);
     names::check_description("subscription.description", &spec.description)?;
-    if !view.sinks.contains_key(&spec.sink) {
+    let Some(sink) = view.sinks.get(&spec.sink) else {
         let problem = format!("sink {} does not exist: create it first", spec.sink);
         return Err(ChangeError::invalid("subscription.sink_id", problem));
-    }
+    };
     if spec.types.is_empty() || spec.types.len() > TYPES_MAX {
         let problem = format!("has {} event types: name 1 to {TYPES_MAX}", spec.types.len());
         return Err(ChangeError::invalid("subscription.selectors", problem));
@@ -160,8 +160,24 @@ fn check(
         }
         let held = held.iter().any(|held| held.event_type == one.event_type);
         check_type(view, index, one, held)?;
+        if !held || stored.is_some_and(|stored| stored.sink != spec.sink) {
+            check_sink_kind(view, index, one, sink.config.kind())?;
+        }
     }
     Ok(())
+}
+
+fn check_sink_kind(
+    view: &AccountView,
+    index: usize,
+    one: &SubscribedType,
+    kind: &str,
+) -> Result<(), ChangeError> {
+    let kinds = view.event_type(&one.event_type).map(|event_type| &event_type.sink_kinds);
+    let Some(kinds) = kinds.filter(|kinds| !kinds.is_empty() && !kinds.contains(kind)) else { return Ok(()) };
+    let kinds = Vec::from_iter(kinds.iter().map(String::as_str)).join(" or ");
+    let problem = format!("{} is not for a {kind} sink: choose a {kinds} sink", one.event_type);
+    Err(ChangeError::invalid(format!("subscription.selectors[{index}].type"), problem))
 }
 
 fn check_type(view: &AccountView, index: usize, one: &SubscribedType, held: bool) -> Result<(), ChangeError> {
@@ -179,7 +195,7 @@ fn check_type(view: &AccountView, index: usize, one: &SubscribedType, held: bool
             stem => names::check_event_type(&format!("subscription.selectors[{index}].type"), stem),
         };
     }
-    let Some(event_type) = view.event_types.get(name) else {
+    let Some(event_type) = view.event_type(name) else {
         return refuse(format!("event type {name:?} does not exist: create it first"));
     };
     match event_type.status {
@@ -193,19 +209,14 @@ fn check_type(view: &AccountView, index: usize, one: &SubscribedType, held: bool
         }
     }
     match one.schema_version {
-        Some(version) => check_version(view, event_type.schema.as_deref(), index, version),
+        Some(version) => check_version(view.schema_of(event_type), index, version),
         None => Ok(()),
     }
 }
 
-fn check_version(
-    view: &AccountView,
-    schema: Option<&str>,
-    index: usize,
-    version: u32,
-) -> Result<(), ChangeError> {
+fn check_version(schema: Option<&Arc<Schema>>, index: usize, version: u32) -> Result<(), ChangeError> {
     let field = format!("subscription.selectors[{index}].schema_version");
-    let Some(schema) = schema.and_then(|id| view.schemas.get(id)) else {
+    let Some(schema) = schema else {
         let problem = "the event type has no schema: give it one, or leave the version out";
         return Err(ChangeError::invalid(field, problem));
     };

@@ -122,7 +122,14 @@ fn key_record(id: u8) -> KeyRecord {
 }
 
 fn new_type(name: &str, schema: Option<&str>, status: EventTypeStatus) -> NewEventType {
-    NewEventType { name: name.into(), description: String::new(), schema: schema.map(str::to_owned), status }
+    NewEventType {
+        name: name.into(),
+        description: String::new(),
+        schema: schema.map(str::to_owned),
+        status,
+        is_system: false,
+        sink_kinds: [].into(),
+    }
 }
 
 fn event_type(name: &str, schema: Option<&str>) -> Change {

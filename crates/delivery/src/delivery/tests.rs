@@ -287,6 +287,8 @@ impl World {
             description: String::new(),
             schema: schema.map(str::to_owned),
             status: EventTypeStatus::Available,
+            is_system: false,
+            sink_kinds: [].into(),
         };
         self.catalog.create_event_type(self.tenant(), new).await.unwrap();
     }

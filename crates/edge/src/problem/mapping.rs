@@ -104,6 +104,7 @@ impl From<ControlError> for Problem {
         match error {
             ControlError::Field(violation) => violation.into(),
             ControlError::AccountGone => Self::key_missing(),
+            ControlError::SystemType => Self::new(Condition::PermissionDenied, error.to_string()),
             ControlError::RoleExceeded { wanted, .. } => {
                 let message = format!("{error}: use a key of role {}", wanted.name());
                 Self::new(Condition::PermissionDenied, message)

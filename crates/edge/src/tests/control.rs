@@ -12,6 +12,7 @@ mod sinks;
 mod stats;
 mod subaccounts;
 mod subscriptions;
+mod system_types;
 mod tenants;
 
 use std::path::PathBuf;
@@ -81,11 +82,11 @@ impl Node {
 
     async fn caller(&self, name: &str) -> Caller {
         let account = self.catalog.create_account(name).await.unwrap();
-        self.caller_of(account.id).await
+        self.caller_of(account.id, fanfare_catalog::Role::Admin).await
     }
 
-    async fn caller_of(&self, account: AccountId) -> Caller {
-        let key = new_key(&self.catalog, account, fanfare_catalog::Role::Admin).await;
+    async fn caller_of(&self, account: AccountId, role: fanfare_catalog::Role) -> Caller {
+        let key = new_key(&self.catalog, account, role).await;
         let (channel, bearer) = (|| self.channel.clone(), Bearer(key.clone()));
         Caller {
             tenant: self.catalog.authenticate(&key).unwrap(),

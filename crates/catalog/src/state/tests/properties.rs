@@ -6,19 +6,30 @@ use proptest::{collection::vec, option, prelude::*, sample::select};
 use super::*;
 
 /// Small pools, so that commands meet each other's objects.
+fn picked_type(name: String, pick: u8) -> NewEventType {
+    let schema = (pick != 1).then(|| ["a", "b", "c", "d"][usize::from(pick)].to_owned());
+    let status = [
+        EventTypeStatus::Available,
+        EventTypeStatus::Deprecated,
+        EventTypeStatus::Restricted,
+        EventTypeStatus::Discontinued,
+    ][usize::from(pick)];
+    NewEventType {
+        name,
+        description: String::new(),
+        schema,
+        status,
+        is_system: pick == 0,
+        sink_kinds: [].into(),
+    }
+}
+
 fn change() -> impl Strategy<Value = Change> {
     let owner = select(vec![ACCOUNT, AccountId::from_bytes([1; 16]), AccountId::from_bytes([2; 16])]);
     (owner, 0..31_u8, 0..4_u8, option::weighted(0.2, 1..40_u64)).prop_map(
         |(account, verb, pick, expected_revision)| {
             let name = ["a", "b", "c", "not a name"][usize::from(pick)].to_owned();
-            let schema = (pick != 1).then(|| ["a", "b", "c", "d"][usize::from(pick)].to_owned());
-            let status = [
-                EventTypeStatus::Available,
-                EventTypeStatus::Deprecated,
-                EventTypeStatus::Restricted,
-                EventTypeStatus::Discontinued,
-            ][usize::from(pick)];
-            let event_type = NewEventType { name: name.clone(), description: String::new(), schema, status };
+            let event_type = picked_type(name.clone(), pick);
             let (sink_id, id) = (SinkId::from_bytes([pick; 16]), SubscriptionId::from_bytes([pick; 16]));
             let config = if pick == 3 { kinesis("arn") } else { webhook("whsec_AAAA", None) };
             let sink = described("", config);
@@ -119,9 +130,9 @@ fn assert_whole(view: &View) {
             assert!(account.sinks.contains_key(&subscription.sink), "{subscription:?}");
             assert!(subscription.epoch <= subscription.revision && subscription.revision <= view.revision);
             for one in &subscription.types {
-                let event_type = &account.event_types[&one.event_type];
+                let event_type = account.event_type(&one.event_type).expect("a named type exists");
                 if let Some(version) = one.schema_version {
-                    let schema = &account.schemas[event_type.schema.as_ref().expect("a pinned type has one")];
+                    let schema = account.schema_of(event_type).expect("a pinned type has one");
                     assert!(schema.version(version).is_some(), "{subscription:?}");
                 }
             }

@@ -119,6 +119,7 @@ fn account() -> AccountView {
         subscriptions: BTreeMap::new(),
         keys: BTreeMap::new(),
         requests: BTreeMap::new(),
+        system: Arc::default(),
     }
 }
 
@@ -159,6 +160,8 @@ fn event_type(name: &str, schema: &str) -> EventType {
         created: Timestamp(0),
         updated: Timestamp(0),
         revision: 1,
+        is_system: false,
+        sink_kinds: [].into(),
     }
 }
 

@@ -8,7 +8,7 @@ use super::{ControlServices, open, present, required, update_mask::UpdateMask};
 use crate::{grpc::time::to_api, page::PagedList, problem::Problem};
 
 /// Paths that an update may name.
-const FIELDS: [&str; 3] = ["description", "schema_id", "status"];
+const FIELDS: [&str; 5] = ["description", "schema_id", "status", "system", "sink_kinds"];
 
 #[tonic::async_trait]
 impl v1::event_type_service_server::EventTypeService for ControlServices {
@@ -75,6 +75,8 @@ fn merged(mask: &UpdateMask, mut stored: v1::EventType, given: v1::EventType) ->
     mask.assign("description", &mut stored.description, given.description);
     mask.assign("schema_id", &mut stored.schema_id, given.schema_id);
     mask.assign("status", &mut stored.status, given.status);
+    mask.assign("system", &mut stored.system, given.system);
+    mask.assign("sink_kinds", &mut stored.sink_kinds, given.sink_kinds);
     stored
 }
 
@@ -84,6 +86,8 @@ fn settings(event_type: v1::EventType) -> Result<EventTypeSettings, FieldViolati
         name: event_type.name,
         description: event_type.description,
         schema: present(event_type.schema_id),
+        is_system: event_type.system,
+        sink_kinds: event_type.sink_kinds.into_iter().collect(),
     })
 }
 
@@ -114,6 +118,8 @@ fn to_message(tenant: Tenant, event_type: &EventType) -> v1::EventType {
         create_time: Some(to_api(event_type.created)),
         update_time: Some(to_api(event_type.updated)),
         etag: event_type.etag(),
-        account_id: tenant.account().to_string(),
+        account_id: if event_type.is_system { String::new() } else { tenant.account().to_string() },
+        system: event_type.is_system,
+        sink_kinds: event_type.sink_kinds.iter().cloned().collect(),
     }
 }

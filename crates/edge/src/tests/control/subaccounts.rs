@@ -9,7 +9,11 @@ use super::*;
 const FAMILY: &str = "https://example.com/family";
 
 async fn subaccount(node: &Node, parent: &Caller, name: &str) -> Caller {
-    node.caller_of(node.catalog.create_subaccount(parent.tenant.account(), name).await.unwrap().id).await
+    node.caller_of(
+        node.catalog.create_subaccount(parent.tenant.account(), name).await.unwrap().id,
+        fanfare_catalog::Role::Admin,
+    )
+    .await
 }
 
 async fn to_family(caller: &Caller) -> v1::Subscription {

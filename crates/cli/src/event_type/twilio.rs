@@ -1,0 +1,71 @@
+//! `fanfare type load-twilio`: names and versions that code written for Twilio's Event Streams asks for.
+//!
+//! Source: Twilio's pages of event types. The documents of single versions are not known here, so all versions of a schema get one
+//! document, which describes the known properties and allows others.
+
+use fanfare_client::Client;
+use fanfare_proto::v1;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use tonic::{Code, Status};
+
+use crate::{failure::Failure, session::Session};
+
+/// A schema, and the types that have it.
+#[derive(Deserialize)]
+struct KnownSchema {
+    id: String,
+    versions: u32,
+    types: Vec<String>,
+    sink_kinds: Vec<String>,
+    document: Box<RawValue>,
+}
+
+/// Leaves as it is whatever exists, so a load that was interrupted is completed by the next.
+pub(super) async fn load(session: &Session) -> Result<(), Failure> {
+    let schemas: Vec<KnownSchema> =
+        serde_json::from_str(include_str!("twilio.json")).expect("the list is well-formed");
+    let (client, mut loaded) = (session.connect().await?, Vec::new());
+    for known in schemas {
+        let failed =
+            |status| Failure::from_status(&format!("load schema {} and its types", known.id), &status);
+        create_schema(&client, &known).await.map_err(failed)?;
+        for name in &known.types {
+            create_type(&client, name, &known).await.map_err(failed)?;
+            loaded.push(super::fetch(name, session).await?);
+        }
+    }
+    session.output.list(&loaded)
+}
+
+async fn create_schema(client: &Client, known: &KnownSchema) -> Result<(), Status> {
+    let (id, document) = (|| known.id.clone(), || known.document.get().to_owned());
+    let schema = Some(v1::Schema { id: id(), ..Default::default() });
+    let request = v1::CreateSchemaRequest { schema, document: document(), ..Default::default() };
+    or_existing(client.schemas().create_schema(client.request(request)).await)?;
+    let stored = client.schemas().get_schema(client.request(v1::GetSchemaRequest { id: id() })).await?;
+    for _ in stored.into_inner().schema.unwrap_or_default().latest_version..known.versions {
+        let request =
+            v1::CreateSchemaVersionRequest { schema_id: id(), document: document(), ..Default::default() };
+        client.schemas().create_schema_version(client.request(request)).await?;
+    }
+    Ok(())
+}
+
+async fn create_type(client: &Client, name: &str, known: &KnownSchema) -> Result<(), Status> {
+    let event_type = Some(v1::EventType {
+        name: name.to_owned(),
+        schema_id: known.id.clone(),
+        system: true,
+        sink_kinds: known.sink_kinds.clone(),
+        ..Default::default()
+    });
+    let request = v1::CreateEventTypeRequest { event_type, ..Default::default() };
+    or_existing(client.event_types().create_event_type(client.request(request)).await)
+}
+
+fn or_existing<T>(created: Result<T, Status>) -> Result<(), Status> {
+    created
+        .map(drop)
+        .or_else(|status| if status.code() == Code::AlreadyExists { Ok(()) } else { Err(status) })
+}
