@@ -178,6 +178,7 @@ fn sink_settings(route: Route) -> SinkSettings {
             ca_certificates: None,
             client_certificate: None,
             client_key: None,
+            headers: [].into(),
         })),
         delivery: DeliverySettings::default(),
         timeout_ms: Some(1_000),

@@ -83,6 +83,7 @@ const SHARED_NAMES: &[(&str, usize)] = &[
 const WIDE_STRUCTS: &[(&str, &str, usize)] = &[
     ("cli", "BenchPublishArguments", 13),
     ("delivery", "PartitionLeader", 13),
+    ("model", "WebhookConfig", 13),
     ("partition", "Writer", 13),
     ("server", "DeliveryConfig", 14),
     ("testkit", "FakePublisherState", 15),

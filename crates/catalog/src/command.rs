@@ -204,7 +204,7 @@ impl Change {
                 !compatibility.is_default()
             }
             Self::CreateKey { key, .. } | Self::RotateKey { successor: key, .. } => signs(key),
-            Self::CreateSink { sink, .. } | Self::UpdateSink { sink, .. } => sink.signs_as_account(),
+            Self::CreateSink { sink, .. } | Self::UpdateSink { sink, .. } => sink.needs_version_8(),
             Self::CreateSubscription { subscription, .. } => subscription.spec.is_open_ended(),
             Self::UpdateSubscription { spec, .. } => spec.is_open_ended(),
             Self::CreateEventType { event_type, .. } | Self::UpdateEventType { event_type, .. } => {

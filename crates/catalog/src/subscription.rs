@@ -1,6 +1,6 @@
 //! Requests to create and change sinks and subscriptions.
 
-use fanfare_model::{DeliverySettings, SinkConfig, SinkId, SubscribedType};
+use fanfare_model::{DeliverySettings, SinkConfig, SinkId, SubscribedType, WebhookMethod};
 use serde::{Deserialize, Serialize};
 
 /// A destination, and the way to deliver to it.
@@ -14,8 +14,16 @@ pub struct NewSink {
 }
 
 impl NewSink {
-    pub(crate) fn signs_as_account(&self) -> bool {
-        matches!(&self.config, SinkConfig::Webhook(webhook) if webhook.signs_as_account)
+    /// True if it has a setting that commands before version 8 do not know.
+    pub(crate) fn needs_version_8(&self) -> bool {
+        match &self.config {
+            SinkConfig::Webhook(webhook) => {
+                webhook.signs_as_account
+                    || webhook.method == WebhookMethod::Get
+                    || !webhook.headers.is_empty()
+            }
+            SinkConfig::Kinesis(_) => false,
+        }
     }
 }
 

@@ -71,6 +71,9 @@ pub struct WebhookArguments {
     batch_events_max: Option<u32>,
     #[arg(long, value_enum, default_value_t = Method::Post)]
     method: Method,
+    /// A further header of each request, such as a credential; may be repeated
+    #[arg(long = "header", value_name = "NAME: VALUE", value_parser = header)]
+    headers: Vec<v1::WebhookHeader>,
     /// Standard Webhooks secret, whsec_ and base64 [default: made by the node and shown once]
     #[arg(long, value_name = "SECRET", default_value = "", hide_default_value = true)]
     signing_secret: String,
@@ -136,6 +139,7 @@ struct DeliveryArguments {
 pub(crate) enum Method {
     Post,
     Put,
+    Get,
 }
 
 impl Method {
@@ -143,8 +147,14 @@ impl Method {
         match self {
             Self::Post => v1::WebhookMethod::Post,
             Self::Put => v1::WebhookMethod::Put,
+            Self::Get => v1::WebhookMethod::Get,
         }
     }
+}
+
+fn header(text: &str) -> Result<v1::WebhookHeader, std::convert::Infallible> {
+    let (name, value) = text.split_once(':').unwrap_or((text, ""));
+    Ok(v1::WebhookHeader { name: name.to_owned(), value: value.trim().to_owned() })
 }
 
 impl OutputRecord for v1::Sink {
@@ -182,6 +192,7 @@ fn webhook_fields(webhook: &v1::WebhookSink) -> OutputFields {
     let fields = OutputFields::new()
         .with("destination", &webhook.destination)
         .with("method", method_name(webhook))
+        .with("headers", &Vec::from_iter(webhook.headers.iter().map(|header| &header.name)))
         .with("batchEvents", &webhook.batch_events)
         .with("batchEventsMax", &webhook.batch_events_max);
     let times = [
@@ -205,6 +216,7 @@ fn method_name(webhook: &v1::WebhookSink) -> &'static str {
     match webhook.method() {
         v1::WebhookMethod::Unspecified | v1::WebhookMethod::Post => "POST",
         v1::WebhookMethod::Put => "PUT",
+        v1::WebhookMethod::Get => "GET",
     }
 }
 
@@ -280,6 +292,7 @@ async fn webhook(arguments: WebhookArguments) -> Result<(String, Kind, DeliveryA
     let certificates = arguments.certificates.read().await?;
     let webhook = v1::WebhookSink {
         destination: arguments.url,
+        headers: arguments.headers,
         method: arguments.method.message().into(),
         batch_events: arguments.batch,
         signing_secret: arguments.signing_secret,

@@ -1,6 +1,6 @@
 //! Sinks: destinations of an account and how events get there.
 
-use std::{ops::RangeInclusive, sync::Arc};
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 use bytes::Bytes;
 use fanfare_catalog::{ChangeError, NewSink, ObjectKind, SinkChange, Tenant};
@@ -56,7 +56,7 @@ pub struct KinesisSettings {
 }
 
 /// Settings of a webhook; what is absent has its default.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct WebhookSettings {
     pub destination: String,
     pub method: WebhookMethod,
@@ -73,6 +73,8 @@ pub struct WebhookSettings {
     /// PEM; given together with its key.
     pub client_certificate: Option<String>,
     pub client_key: Option<Secret>,
+    /// By their names in lower case.
+    pub headers: BTreeMap<String, Secret>,
 }
 
 impl SinkSettings {
@@ -94,6 +96,7 @@ impl SinkSettings {
                     twilio_auth_token: webhook.twilio_auth_token.filter(|_| !webhook.signs_as_account),
                     signs_as_account: webhook.signs_as_account,
                     ca_certificates: webhook.ca_certificates,
+                    headers: webhook.headers,
                     client_certificate,
                     client_key,
                 };
@@ -360,6 +363,7 @@ fn webhook_config(webhook: WebhookSettings, timeout_ms: u32) -> Result<WebhookCo
         signs_as_account: webhook.signs_as_account,
         next_auth_token: None,
         ca_certificates: webhook.ca_certificates,
+        headers: webhook.headers,
         client_certificate: client_certificate(webhook.client_certificate, webhook.client_key)?,
     })
 }

@@ -1,6 +1,6 @@
 //! Sinks: a destination and the way to deliver to it. Desired state; the crate `sinks` acts on it.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +66,8 @@ pub enum WebhookMethod {
     #[default]
     Post,
     Put,
+    /// The event is in the query, and there is no body.
+    Get,
 }
 
 /// CloudEvents as JSON over HTTP.
@@ -99,6 +101,9 @@ pub struct WebhookConfig {
     /// Shown to a receiver that asks for one.
     #[serde(default)]
     pub client_certificate: Option<ClientCertificate>,
+    /// Further headers of each request, by their names in lower case.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<String, Secret>,
 }
 
 /// A certificate by which a receiver knows the sink.

@@ -5,7 +5,9 @@
 
 mod answer;
 mod certificates;
+mod headers;
 mod pool;
+mod query;
 mod signature;
 mod template;
 
@@ -21,7 +23,7 @@ pub use self::certificates::client_certificate;
 pub(crate) use self::signature::random_secret;
 use self::{answer::BodyEnd, pool::Pool, template::RequestTemplate};
 use crate::{
-    Abilities, AttemptFuture, ConfigError, Delivery, EgressPolicy, MaySend, Outcome, Sink,
+    Abilities, AttemptFuture, ConfigError, Delivery, EgressPolicy, Failure, MaySend, Outcome, Sink,
     cloudevent::{OVERHEAD_BYTES, write_json},
     egress::{Connector, TlsCredentials},
 };
@@ -68,12 +70,13 @@ impl Webhook {
 
     async fn attempt_one(&self, delivery: &Delivery, may_send: &MaySend<'_>) -> Outcome {
         let mut body = Vec::with_capacity(delivery.bytes.len() + OVERHEAD_BYTES);
-        match write_json(&mut body, delivery) {
-            Ok(event) => {
-                let id = signature::message_id(&event);
-                self.request(&id, body, may_send).await
-            }
-            Err(error) => Outcome::Rejected { why: error.into() },
+        let encoded = write_json(&mut body, delivery).map_err(Failure::from).and_then(|event| {
+            let payload = if self.template.is_get() { query::of_json(&body)? } else { body };
+            Ok((signature::message_id(&event), payload))
+        });
+        match encoded {
+            Ok((id, payload)) => self.request(&id, payload, may_send).await,
+            Err(why) => Outcome::Rejected { why },
         }
     }
 

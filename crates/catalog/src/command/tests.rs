@@ -33,6 +33,7 @@ fn golden() -> Command {
             key: Secret::new("PEM of a key".to_owned()),
             expires: Timestamp(1_800_000_000_000),
         }),
+        headers: [].into(),
     };
     let config = SinkConfig::Webhook(webhook);
     let sink = NewSink { description: "orders".to_owned(), config, delivery: delivery() };

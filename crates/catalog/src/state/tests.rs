@@ -162,6 +162,7 @@ fn webhook(secret: &str, token: Option<&str>) -> SinkConfig {
         next_auth_token: None,
         ca_certificates: None,
         client_certificate: None,
+        headers: [].into(),
     })
 }
 

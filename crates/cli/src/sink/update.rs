@@ -52,6 +52,9 @@ pub(super) struct SecretChangeArguments {
     /// Webhook: sign as Twilio does with the account's key that signs webhooks, or no longer
     #[arg(long, value_name = "true|false")]
     sign_as_account: Option<bool>,
+    /// Webhook: further headers, in the place of all before; a name alone keeps its value, "" removes all; may be repeated
+    #[arg(long = "header", value_name = "NAME: VALUE", value_parser = super::header)]
+    headers: Option<Vec<v1::WebhookHeader>>,
 }
 
 #[derive(Args, Debug, Default)]
@@ -113,6 +116,8 @@ fn request(
 ) -> Result<v1::UpdateSinkRequest, Failure> {
     let mut paths = ChangedPaths::default();
     let method = arguments.method.map(|method| method.message().into());
+    let mut headers = paths.take("webhook.headers", arguments.secrets.headers);
+    headers.retain(|header| *header != v1::WebhookHeader::default());
     let webhook = v1::WebhookSink {
         destination: paths.take("webhook.destination", arguments.url),
         method: paths.take("webhook.method", method),
@@ -125,6 +130,7 @@ fn request(
         ca_certificates: paths.take("webhook.ca_certificates", certificates.authorities),
         client_certificate: paths.take("webhook.client_certificate", certificates.client),
         client_key: paths.take_secret("webhook.client_key", certificates.client_key),
+        headers,
         ..v1::WebhookSink::default()
     };
     let of_webhook = !paths.0.is_empty();

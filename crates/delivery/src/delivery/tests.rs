@@ -494,6 +494,7 @@ fn webhook(name: &str) -> SinkConfig {
         next_auth_token: None,
         ca_certificates: None,
         client_certificate: None,
+        headers: [].into(),
     })
 }
 

@@ -111,21 +111,19 @@ fn kind(name: &str, configuration: &str) -> Result<SinkKind, RestError> {
     match name {
         "webhook" => {
             let given: WebhookConfiguration = serde_json::from_str(configuration).map_err(unreadable)?;
-            let method = given.method.unwrap_or_else(|| "POST".to_owned());
-            if !method.eq_ignore_ascii_case("POST") {
-                return Err(wrong(format!("SinkConfiguration.method: {method:?} is not served, use POST")));
-            }
+            let method = match given.method.map(|method| method.to_ascii_uppercase()).as_deref() {
+                None | Some("POST") => WebhookMethod::Post,
+                Some("GET") => WebhookMethod::Get,
+                Some(other) => {
+                    return Err(wrong(format!("SinkConfiguration.method: is {other:?}, use POST or GET")));
+                }
+            };
             Ok(SinkKind::Webhook(WebhookSettings {
                 destination: given.destination,
-                method: WebhookMethod::Post,
+                method,
                 batch_events: given.batch_events.unwrap_or(false),
-                batch_events_max: None,
-                signing_secret: None,
-                twilio_auth_token: None,
                 signs_as_account: true,
-                ca_certificates: None,
-                client_certificate: None,
-                client_key: None,
+                ..WebhookSettings::default()
             }))
         }
         "kinesis" => {
@@ -148,6 +146,7 @@ fn document(call: &Call, sink: &Sink) -> Value {
             let method = match webhook.method {
                 WebhookMethod::Post => "post",
                 WebhookMethod::Put => "put",
+                WebhookMethod::Get => "get",
             };
             let destination = destination::masked(&webhook.destination);
             (

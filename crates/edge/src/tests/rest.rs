@@ -218,7 +218,7 @@ async fn wrong_requests_say_what_is_wrong_and_change_nothing() {
         ("x", "no JSON", "webhook", 91000),
         ("x", r#"{"destination": ""}"#, "webhook", 91000),
         ("x", r#"{"destination": "http://10.0.0.1/"}"#, "webhook", 91000),
-        ("x", r#"{"destination": "https://example.com", "method": "GET"}"#, "webhook", 91000),
+        ("x", r#"{"destination": "https://example.com", "method": "HEAD"}"#, "webhook", 91000),
     ];
     for (description, configuration, kind, code) in sinks {
         let form = [("Description", description), ("SinkConfiguration", configuration), ("SinkType", kind)];

@@ -63,14 +63,17 @@ impl RequestTemplate {
         let host = &url[Position::BeforeHost..Position::AfterPort];
         let origin = format!("{}://{host}", url.scheme());
         let target = &url[Position::BeforePath..Position::AfterQuery];
+        let mut headers = headers(config, &url).ok_or_else(unsendable)?;
+        super::headers::add(&mut headers, &config.headers)?;
         Ok(Self {
             method: match config.method {
                 WebhookMethod::Post => Method::POST,
                 WebhookMethod::Put => Method::PUT,
+                WebhookMethod::Get => Method::GET,
             },
             origin: origin.parse().map_err(|_| unsendable())?,
             target: target.parse().map_err(|_| unsendable())?,
-            headers: headers(config, &url).ok_or_else(unsendable)?,
+            headers,
             signer: signer(&config.signing_secret)?,
             previous: previous_signer(config)?,
             twilio: config.twilio_auth_token.as_ref().map(twilio_signer).transpose()?,
@@ -85,7 +88,12 @@ impl RequestTemplate {
         &self.origin
     }
 
+    pub(super) fn is_get(&self) -> bool {
+        self.method == Method::GET
+    }
+
     /// A signed request. `message_id` is made of visible ASCII characters, `now` is in Unix seconds.
+    /// GET has `body`, which is URL-encoded then, at the end of its query.
     pub(super) fn request(&self, message_id: &str, body: Bytes, now: i64) -> Request<Full<Bytes>> {
         let timestamp = now.to_string();
         let mut signature = self.signer.sign(message_id, &timestamp, &body);
@@ -97,14 +105,24 @@ impl RequestTemplate {
         headers.insert("webhook-id", ascii(message_id));
         headers.insert("webhook-timestamp", ascii(&timestamp));
         headers.insert("webhook-signature", ascii(&signature));
-        let mut target = self.target.clone();
         let next = self.next_twilio.as_ref().filter(|next| now >= next.since).map(|next| &next.signer);
-        if let Some(twilio) = next.or(self.twilio.as_ref()) {
-            let url = TwilioSigner::url_with_body_hash(&self.url, &body);
-            headers.insert("x-twilio-signature", ascii(&twilio.sign(&url)));
-            target =
-                url[self.path_start..].parse().expect("a valid target and hex digits are a valid target");
+        let twilio = next.or(self.twilio.as_ref());
+        let (url, body) = if self.is_get() {
+            let separator = if self.url.contains('?') { '&' } else { '?' };
+            headers.remove(CONTENT_TYPE);
+            (Some(format!("{}{separator}{}", self.url, String::from_utf8_lossy(&body))), Bytes::new())
+        } else {
+            (twilio.map(|_| TwilioSigner::url_with_body_hash(&self.url, &body)), body)
+        };
+        if let (Some(twilio), Some(url)) = (twilio, &url) {
+            headers.insert("x-twilio-signature", ascii(&twilio.sign(url)));
         }
+        let target = match url {
+            Some(url) => {
+                url[self.path_start..].parse().expect("a target with URL-encoded parameters is a target")
+            }
+            None => self.target.clone(),
+        };
         let mut request = Request::new(Full::new(body));
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = target;
@@ -123,6 +141,10 @@ fn check_ranges(config: &WebhookConfig) -> Result<(), ConfigError> {
             field: "webhook.timeout_ms",
             problem: format!("is {}; use {TIMEOUT_MS_MIN} to {TIMEOUT_MS_MAX}", config.timeout_ms),
         });
+    }
+    if config.batch_events && config.method == WebhookMethod::Get {
+        let problem = "needs a body, which GET has not; use POST, or send single events".to_owned();
+        return Err(ConfigError { field: "webhook.batch_events", problem });
     }
     if config.batch_events && !(1..=BATCH_EVENTS_MAX).contains(&config.batch_events_max) {
         return Err(ConfigError {

@@ -41,6 +41,7 @@ fn config(destination: &str) -> WebhookConfig {
         next_auth_token: None,
         ca_certificates: None,
         client_certificate: None,
+        headers: [].into(),
     }
 }
 
@@ -532,4 +533,19 @@ fn wire_head(delivery: Delivery) -> String {
             outcomes = sink.attempt(vec![delivery], &always) => panic!("an outcome without an answer: {outcomes:?}"),
         }
     })
+}
+
+#[tokio::test]
+async fn get_carries_the_event_in_a_signed_query_beside_the_owners_headers() {
+    let receiver = Receiver::answering(200).await;
+    let headers = [("x-tenant".to_owned(), Secret::new("acme".to_owned()))].into();
+    let config =
+        WebhookConfig { method: WebhookMethod::Get, headers, ..config(&format!("{}?own=1", receiver.url())) };
+    assert_eq!(sink(&config).attempt(vec![fixture::delivery(7)], &always).await, [Outcome::Delivered]);
+    let seen = receiver.last_request();
+    assert_eq!((&seen.method, seen.body.len()), (&Method::GET, 0));
+    assert_eq!(seen.headers["x-tenant"], "acme");
+    let query = seen.target.strip_prefix("/hook?own=1&").unwrap();
+    assert!(query.starts_with("data=%7B%22number%22%3A+7%7D&") && query.contains("&id=evt-7&"), "{query}");
+    standardwebhooks::Webhook::new(SECRET).unwrap().verify(query.as_bytes(), &seen.headers).unwrap();
 }

@@ -24,6 +24,7 @@ fn webhook(secret: &str) -> SinkConfig {
         next_auth_token: None,
         ca_certificates: None,
         client_certificate: None,
+        headers: [].into(),
     })
 }
 

@@ -1,5 +1,7 @@
 //! `fanfare.v1.SinkService`.
 
+use std::collections::BTreeMap;
+
 use fanfare_control::{KinesisSettings, Resource, SinkKind, SinkSettings, WebhookSettings};
 use fanfare_model::{DeliverySettings, Secret, Sink, SinkConfig, WebhookConfig, WebhookMethod};
 use fanfare_proto::v1;
@@ -15,7 +17,7 @@ use crate::{
 };
 
 /// Paths that an update may name.
-const FIELDS: [&str; 24] = [
+const FIELDS: &[&str] = &[
     "description",
     "webhook",
     "webhook.destination",
@@ -28,6 +30,7 @@ const FIELDS: [&str; 24] = [
     "webhook.ca_certificates",
     "webhook.client_certificate",
     "webhook.client_key",
+    "webhook.headers",
     "kinesis",
     "kinesis.arn",
     "kinesis.role_arn",
@@ -84,7 +87,7 @@ impl v1::sink_service_server::SinkService for ControlServices {
         request: Request<v1::UpdateSinkRequest>,
     ) -> Result<Response<v1::UpdateSinkResponse>, Status> {
         let (tenant, request) = open(request)?;
-        let mask = UpdateMask::read(request.update_mask, &FIELDS)?;
+        let mask = UpdateMask::read(request.update_mask, FIELDS)?;
         let given = required("sink", request.sink)?;
         if is_masked(&given) {
             let stored = self.control.sink(tenant, &given.id).map_err(Problem::from)?;
@@ -197,6 +200,12 @@ fn merge_webhook(mask: &UpdateMask, stored: &mut v1::WebhookSink, given: v1::Web
         stored.client_key = None;
     }
     mask.assign_secret("webhook.client_key", &mut stored.client_key, given.client_key);
+    let mut headers = given.headers;
+    for header in headers.iter_mut().filter(|header| header.value.is_empty()) {
+        let kept = stored.headers.iter().find(|kept| kept.name.eq_ignore_ascii_case(&header.name));
+        header.value = kept.map(|kept| kept.value.clone()).unwrap_or_default();
+    }
+    mask.assign("webhook.headers", &mut stored.headers, headers);
 }
 
 fn merge_kinesis(mask: &UpdateMask, stored: &mut v1::KinesisSink, given: v1::KinesisSink) {
@@ -231,6 +240,7 @@ fn settings(sink: v1::Sink) -> Result<SinkSettings, Problem> {
     let kind = sink.kind.map(|kind| match kind {
         v1::sink::Kind::Webhook(webhook) => Ok(SinkKind::Webhook(WebhookSettings {
             method: method(&webhook)?,
+            headers: headers(webhook.headers)?,
             destination: webhook.destination,
             batch_events: webhook.batch_events,
             batch_events_max: Some(webhook.batch_events_max).filter(|events| *events > 0),
@@ -259,11 +269,22 @@ fn settings(sink: v1::Sink) -> Result<SinkSettings, Problem> {
     Ok(SinkSettings { description: sink.description, kind: kind.transpose()?, delivery, timeout_ms })
 }
 
+fn headers(given: Vec<v1::WebhookHeader>) -> Result<BTreeMap<String, Secret>, Problem> {
+    let mut headers = BTreeMap::new();
+    for v1::WebhookHeader { name, value } in given {
+        if headers.insert(name.to_ascii_lowercase(), Secret::new(value)).is_some() {
+            return Err(Problem::field("sink.webhook.headers", "has a name twice: give each once"));
+        }
+    }
+    Ok(headers)
+}
+
 fn method(webhook: &v1::WebhookSink) -> Result<WebhookMethod, Problem> {
     match v1::WebhookMethod::try_from(webhook.method) {
         Ok(v1::WebhookMethod::Unspecified | v1::WebhookMethod::Post) => Ok(WebhookMethod::Post),
         Ok(v1::WebhookMethod::Put) => Ok(WebhookMethod::Put),
-        Err(_) => Err(Problem::field("sink.webhook.method", "is neither POST nor PUT")),
+        Ok(v1::WebhookMethod::Get) => Ok(WebhookMethod::Get),
+        Err(_) => Err(Problem::field("sink.webhook.method", "is none of POST, PUT and GET")),
     }
 }
 
@@ -284,6 +305,9 @@ fn with_secrets(sink: &Sink) -> v1::Sink {
     match (&mut message.kind, &sink.config) {
         (Some(v1::sink::Kind::Webhook(webhook)), SinkConfig::Webhook(stored)) => {
             webhook.destination.clone_from(&stored.destination);
+            for (header, value) in webhook.headers.iter_mut().zip(stored.headers.values()) {
+                value.expose().clone_into(&mut header.value);
+            }
             let own_token = stored.twilio_auth_token.as_ref().filter(|_| !stored.signs_as_account);
             webhook.twilio_auth_token = own_token.map(|token| token.expose().to_owned());
             webhook.client_key =
@@ -337,6 +361,7 @@ fn webhook_message(webhook: &WebhookConfig) -> v1::WebhookSink {
         method: match webhook.method {
             WebhookMethod::Post => v1::WebhookMethod::Post.into(),
             WebhookMethod::Put => v1::WebhookMethod::Put.into(),
+            WebhookMethod::Get => v1::WebhookMethod::Get.into(),
         },
         batch_events: webhook.batch_events,
         signing_secret: String::new(),
@@ -351,5 +376,10 @@ fn webhook_message(webhook: &WebhookConfig) -> v1::WebhookSink {
         client_key: None,
         client_certificate_expire_time: client_certificate.map(|shown| to_api(shown.expires)),
         sign_as_account: webhook.signs_as_account,
+        headers: webhook
+            .headers
+            .keys()
+            .map(|name| v1::WebhookHeader { name: name.clone(), value: String::new() })
+            .collect(),
     }
 }

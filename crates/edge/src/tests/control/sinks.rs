@@ -267,7 +267,7 @@ async fn sinks_that_could_not_deliver_are_refused_by_field() {
         (webhook("http://example.com/"), "sink.webhook.destination"),
         (webhook("https://127.0.0.1/"), "sink.webhook.destination"),
         (webhook("ftp://example.com/"), "sink.webhook.destination"),
-        (with(|webhook| webhook.method = 3), "sink.webhook.method"),
+        (with(|webhook| webhook.method = 4), "sink.webhook.method"),
         (with(|webhook| webhook.signing_secret = "short".to_owned()), "sink.webhook.signing_secret"),
         (kinesis("orders", ""), "sink.kinesis.arn"),
         (kinesis(STREAM, "writer"), "sink.kinesis.role_arn"),
@@ -409,4 +409,25 @@ async fn a_test_tells_whether_the_receiver_takes_events() {
     assert_eq!(told(&failed).1, "SINK_TEST_FAILED");
     assert!(failed.message().contains("http_status 503: Service Unavailable"), "{failed}");
     assert_eq!(receiver.attempts().started, 2, "nothing is tried again");
+}
+
+#[tokio::test]
+async fn values_of_headers_are_never_shown_and_outlast_an_update_without_them() {
+    let node = Node::new().await;
+    let mut caller = node.caller("acme").await;
+    let header =
+        |name: &str, value: &str| v1::WebhookHeader { name: name.to_owned(), value: value.to_owned() };
+    let headers = vec![header("X-Api-Key", "hidden")];
+    let webhook =
+        v1::WebhookSink { destination: "https://example.com".to_owned(), headers, ..Default::default() };
+    let sink = caller
+        .sink(v1::Sink { kind: Some(v1::sink::Kind::Webhook(webhook)), ..Default::default() })
+        .await
+        .unwrap();
+    assert_eq!(of_webhook(&sink).headers, [header("x-api-key", "")]);
+    answer(caller.sinks.update_sink(v1::UpdateSinkRequest { sink: Some(sink), update_mask: None }))
+        .await
+        .unwrap();
+    let stored = serde_json::to_string(&node.catalog.view().accounts).unwrap();
+    assert!(stored.contains(r#""headers":{"x-api-key":"hidden"}"#), "{stored}");
 }

@@ -1,0 +1,100 @@
+//! Headers that an owner adds to a webhook's requests: credentials and tags, and nothing that routes or frames a request.
+
+use std::collections::BTreeMap;
+
+use fanfare_model::Secret;
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+use crate::ConfigError;
+
+const HEADERS_MAX: usize = 16;
+/// Name and value together.
+const HEADER_BYTES_MAX: usize = 2048;
+
+/// Beginnings of names that proxies, frameworks and the metadata services of clouds obey, and that of Twilio's signature.
+const RESERVED: [&str; 12] = [
+    "x-aws-ec2-metadata",
+    "x-client-ip",
+    "x-envoy",
+    "x-forwarded",
+    "x-google-metadata",
+    "x-host",
+    "x-http-method",
+    "x-method-override",
+    "x-original",
+    "x-real-ip",
+    "x-rewrite",
+    "x-twilio",
+];
+
+/// # Errors
+/// If a header is not allowed, or is in `headers` already. The problem never shows a value.
+pub(super) fn add(headers: &mut HeaderMap, own: &BTreeMap<String, Secret>) -> Result<(), ConfigError> {
+    let wrong = |problem: String| ConfigError { field: "webhook.headers", problem };
+    if own.len() > HEADERS_MAX
+        || own.iter().any(|(name, value)| name.len() + value.expose().len() > HEADER_BYTES_MAX)
+    {
+        return Err(wrong(format!("are too large; give at most {HEADERS_MAX} of {HEADER_BYTES_MAX} bytes")));
+    }
+    for (text, value) in own {
+        let name = HeaderName::try_from(text).ok().filter(|name| is_allowed(name.as_str()));
+        let name = name.ok_or_else(|| wrong(format!(
+            "has {text:?}; use authorization, a name that ends in key or token, or one with x- that no proxy obeys"
+        )))?;
+        let is_printable =
+            |value: &&str| !value.is_empty() && value.bytes().all(|byte| (b' '..=b'~').contains(&byte));
+        let value =
+            Some(value.expose()).filter(is_printable).and_then(|value| HeaderValue::from_str(value).ok());
+        let mut value =
+            value.ok_or_else(|| wrong(format!("has no usable value of {name}; give printable ASCII")))?;
+        value.set_sensitive(true);
+        if headers.insert(name, value).is_some() {
+            return Err(wrong(format!(
+                "has {text}, which the destination's user gives too; leave out one of them"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn is_allowed(name: &str) -> bool {
+    // Some servers read `_` and `.` as `-`.
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    let is_listed =
+        name == "authorization" || name.starts_with("x-") || name.ends_with("key") || name.ends_with("token");
+    is_plain && is_listed && !RESERVED.iter().any(|reserved| name.starts_with(reserved))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_taken(name: &str, value: &str) -> bool {
+        add(&mut HeaderMap::new(), &[(name.to_owned(), Secret::new(value.to_owned()))].into()).is_ok()
+    }
+
+    #[test]
+    fn credentials_and_tags_are_taken_and_nothing_that_steers_a_request() {
+        for name in ["authorization", "x-tenant", "dd-api-key", "private-token"] {
+            assert!(is_taken(name, "Bearer a"), "{name}");
+        }
+        for name in [
+            "host",
+            "content-length",
+            "transfer-encoding",
+            "webhook-id",
+            "metadata-flavor",
+            "X-Forwarded-For",
+            "x-real_ip",
+            "x-twilio-signature",
+            "x-aws-ec2-metadata-token",
+            "x-a\r\nhost",
+            "",
+        ] {
+            assert!(!is_taken(name, "a"), "{name}");
+        }
+        for value in ["", "a\r\nhost: b", "a\0", "a\tb", "é", &"a".repeat(HEADER_BYTES_MAX)] {
+            assert!(!is_taken("x-tenant", value), "{value:?}");
+        }
+    }
+}
