@@ -23,6 +23,7 @@ impl NewSink {
                     || !webhook.headers.is_empty()
             }
             SinkConfig::Kinesis(_) => false,
+            SinkConfig::Segment(_) => true,
         }
     }
 }

@@ -52,6 +52,8 @@ pub enum CreateSinkCommand {
     Webhook(Box<WebhookArguments>),
     /// Records of an Amazon Kinesis data stream
     Kinesis(KinesisArguments),
+    /// Track calls to a source of Twilio Segment
+    Segment(SegmentArguments),
 }
 
 #[derive(Args, Debug)]
@@ -111,6 +113,24 @@ pub struct KinesisArguments {
     delivery: DeliveryArguments,
 }
 
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  fanfare sink create segment --write-key KEY --user-id-pointer /customer")]
+pub struct SegmentArguments {
+    /// The write key of the source
+    #[arg(long, value_name = "KEY")]
+    write_key: String,
+    /// Place of the user's id in the data, such as /customer/id [default: the event's subject]
+    #[arg(long, value_name = "POINTER")]
+    user_id_pointer: Option<String>,
+    /// Scheme and host instead of https://api.segment.io
+    #[arg(long, value_name = "URL")]
+    endpoint: Option<String>,
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
+    description: String,
+    #[command(flatten)]
+    delivery: DeliveryArguments,
+}
+
 /// Pace and retries; the node decides what is left out.
 #[derive(Args, Clone, Copy, Debug, Default)]
 #[group(skip)]
@@ -164,6 +184,7 @@ impl OutputRecord for v1::Sink {
         let (kind, destination) = match &self.kind {
             Some(Kind::Webhook(webhook)) => ("webhook", webhook.destination.clone()),
             Some(Kind::Kinesis(kinesis)) => ("kinesis", kinesis.arn.clone()),
+            Some(Kind::Segment(segment)) => ("segment", segment.endpoint_override.clone()),
             None => ("unknown", String::new()),
         };
         vec![self.id.clone(), kind.to_owned(), destination, self.description.clone()]
@@ -174,6 +195,7 @@ impl OutputRecord for v1::Sink {
         let fields = match &self.kind {
             Some(Kind::Webhook(webhook)) => fields.with("webhook", &webhook_fields(webhook)),
             Some(Kind::Kinesis(kinesis)) => fields.with("kinesis", &kinesis_fields(kinesis)),
+            Some(Kind::Segment(segment)) => fields.with("segment", &segment_fields(segment)),
             None => fields,
         };
         let fields = match self.delivery.filter(|delivery| *delivery != v1::DeliverySettings::default()) {
@@ -227,6 +249,12 @@ fn kinesis_fields(kinesis: &v1::KinesisSink) -> OutputFields {
         .with("endpointOverride", &kinesis.endpoint_override)
 }
 
+fn segment_fields(segment: &v1::SegmentSink) -> OutputFields {
+    OutputFields::new()
+        .with("userIdPointer", &segment.user_id_pointer)
+        .with("endpointOverride", &segment.endpoint_override)
+}
+
 /// Settings that leave nothing to the node are shown alone.
 fn delivery_fields(delivery: &v1::DeliverySettings) -> OutputFields {
     let counts = [
@@ -269,6 +297,7 @@ async fn create(command: CreateSinkCommand, session: &Session) -> Result<(), Fai
     let (description, kind, delivery) = match command {
         CreateSinkCommand::Webhook(arguments) => webhook(*arguments).await?,
         CreateSinkCommand::Kinesis(arguments) => kinesis(arguments),
+        CreateSinkCommand::Segment(arguments) => segment(arguments),
     };
     let delivery = Some(delivery_settings(delivery));
     let attempted = "create sink";
@@ -315,6 +344,15 @@ fn kinesis(arguments: KinesisArguments) -> (String, Kind, DeliveryArguments) {
         endpoint_override: arguments.endpoint,
     };
     (arguments.description, Kind::Kinesis(kinesis), arguments.delivery)
+}
+
+fn segment(arguments: SegmentArguments) -> (String, Kind, DeliveryArguments) {
+    let segment = v1::SegmentSink {
+        write_key: Some(arguments.write_key),
+        user_id_pointer: arguments.user_id_pointer.unwrap_or_default(),
+        endpoint_override: arguments.endpoint.unwrap_or_default(),
+    };
+    (arguments.description, Kind::Segment(segment), arguments.delivery)
 }
 
 fn delivery_settings(arguments: DeliveryArguments) -> v1::DeliverySettings {

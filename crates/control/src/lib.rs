@@ -52,7 +52,7 @@ pub use self::{
     list::{ListRequest, Listed},
     redrives::{RedriveControl, RedriveRequest},
     schemas::{NewSchema, VersionedSchema, schema_document, subscriptions_of_schema},
-    sinks::{KinesisSettings, SinkKind, SinkSettings, WebhookSettings, test_sink},
+    sinks::{KinesisSettings, SinkKind, SinkSettings, TwilioSegmentSettings, WebhookSettings, test_sink},
     subscriptions::{
         DeletedSubscription, Selector, SelectorVersion, SubscriptionSettings, SubscriptionStatus,
     },

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use fanfare_catalog::{ChangeError, NewSink, ObjectKind, SinkChange, Tenant};
 use fanfare_model::{
     ClientCertificate, DeliverySettings, KeyHash, KinesisConfig, Offset, PreviousSecret, Secret, Sink,
-    SinkConfig, SinkId, Timestamp, WebhookConfig, WebhookMethod,
+    SinkConfig, SinkId, Timestamp, TwilioSegmentConfig, WebhookConfig, WebhookMethod,
 };
 use fanfare_sinks::{ConfigError, Delivery, Outcome};
 
@@ -44,6 +44,15 @@ pub struct SinkSettings {
 pub enum SinkKind {
     Webhook(WebhookSettings),
     Kinesis(KinesisSettings),
+    Segment(TwilioSegmentSettings),
+}
+
+/// Settings of a source of Segment; see [`TwilioSegmentConfig`].
+#[derive(Clone, Debug)]
+pub struct TwilioSegmentSettings {
+    pub write_key: Secret,
+    pub user_id_pointer: Option<String>,
+    pub endpoint_override: Option<String>,
 }
 
 /// Settings of a data stream; what is absent has its default.
@@ -81,7 +90,7 @@ impl SinkSettings {
     /// The settings of `stored`, secrets included: with them it stays as it is.
     #[must_use]
     pub fn of(stored: &Sink) -> Self {
-        let (kind, timeout_ms) = match stored.config.clone() {
+        let kind = match stored.config.clone() {
             SinkConfig::Webhook(webhook) => {
                 let (client_certificate, client_key) = webhook
                     .client_certificate
@@ -100,24 +109,23 @@ impl SinkSettings {
                     client_certificate,
                     client_key,
                 };
-                (SinkKind::Webhook(settings), webhook.timeout_ms)
+                SinkKind::Webhook(settings)
             }
-            SinkConfig::Kinesis(KinesisConfig {
-                arn,
-                role_arn,
-                external_id,
+            SinkConfig::Kinesis(KinesisConfig { arn, role_arn, external_id, endpoint_override, .. }) => {
+                SinkKind::Kinesis(KinesisSettings { arn, role_arn, external_id, endpoint_override })
+            }
+            SinkConfig::Segment(TwilioSegmentConfig {
+                write_key,
+                user_id_pointer,
                 endpoint_override,
-                timeout_ms,
-            }) => (
-                SinkKind::Kinesis(KinesisSettings { arn, role_arn, external_id, endpoint_override }),
-                timeout_ms,
-            ),
+                ..
+            }) => SinkKind::Segment(TwilioSegmentSettings { write_key, user_id_pointer, endpoint_override }),
         };
         Self {
             description: stored.description.clone(),
             kind: Some(kind),
             delivery: stored.delivery,
-            timeout_ms: Some(timeout_ms.into()),
+            timeout_ms: Some(stored.config.timeout_ms().into()),
         }
     }
 }
@@ -279,7 +287,7 @@ fn check_validity(
 fn own_certificate(config: &SinkConfig) -> Option<&ClientCertificate> {
     match config {
         SinkConfig::Webhook(webhook) => webhook.client_certificate.as_ref(),
-        SinkConfig::Kinesis(_) => None,
+        SinkConfig::Kinesis(_) | SinkConfig::Segment(_) => None,
     }
 }
 
@@ -342,7 +350,15 @@ fn config(kind: Option<SinkKind>, timeout_ms: u32) -> Result<SinkConfig, FieldVi
                 timeout_ms,
             }))
         }
-        None => Err(FieldViolation::new("sink.kind", "is required: give sink.webhook or sink.kinesis")),
+        Some(SinkKind::Segment(TwilioSegmentSettings { write_key, user_id_pointer, endpoint_override })) => {
+            Ok(SinkConfig::Segment(TwilioSegmentConfig {
+                write_key,
+                user_id_pointer,
+                endpoint_override,
+                timeout_ms,
+            }))
+        }
+        None => Err(FieldViolation::new("sink.kind", "is required: give webhook, kinesis or segment")),
     }
 }
 
@@ -452,10 +468,7 @@ mod tests {
             .into_iter()
             .chain([99, 30_001, u64::MAX].map(|given| (Some(given), Err("sink.delivery.timeout".to_owned()))))
         {
-            let timeout_ms = new_sink(wanted(kinesis(), given)).map(|sink| match sink.config {
-                SinkConfig::Webhook(webhook) => webhook.timeout_ms,
-                SinkConfig::Kinesis(kinesis) => kinesis.timeout_ms,
-            });
+            let timeout_ms = new_sink(wanted(kinesis(), given)).map(|sink| sink.config.timeout_ms());
             assert_eq!(timeout_ms.map_err(|wrong| wrong.field), expected);
         }
         assert_eq!(new_sink(wanted(None, None)).unwrap_err().field, "sink.kind");

@@ -21,6 +21,6 @@ pub use position::{Offset, Timestamp};
 pub use sid::{AccountId, KeyId, RedriveId, SidError, SinkId, SubscriptionId};
 pub use sink::{
     ClientCertificate, DeliverySettings, KinesisConfig, NextAuthToken, PreviousSecret, Secret, Sink,
-    SinkConfig, WebhookConfig, WebhookMethod,
+    SinkConfig, TwilioSegmentConfig, WebhookConfig, WebhookMethod,
 };
 pub use subscription::{StartAt, SubscribedType, Subscription};

@@ -43,6 +43,7 @@ pub struct DeliverySettings {
 pub enum SinkConfig {
     Webhook(WebhookConfig),
     Kinesis(KinesisConfig),
+    Segment(TwilioSegmentConfig),
 }
 
 impl SinkConfig {
@@ -55,6 +56,17 @@ impl SinkConfig {
         match self {
             Self::Webhook(_) => "webhook",
             Self::Kinesis(_) => "kinesis",
+            Self::Segment(_) => "segment",
+        }
+    }
+
+    /// Time for a whole request.
+    #[must_use]
+    pub fn timeout_ms(&self) -> u32 {
+        match self {
+            Self::Webhook(webhook) => webhook.timeout_ms,
+            Self::Kinesis(kinesis) => kinesis.timeout_ms,
+            Self::Segment(segment) => segment.timeout_ms,
         }
     }
 }
@@ -150,6 +162,18 @@ impl KinesisConfig {
     fn timeout_default_ms() -> u32 {
         15_000
     }
+}
+
+/// Track calls to a source of Twilio Segment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TwilioSegmentConfig {
+    pub write_key: Secret,
+    /// JSON pointer (RFC 6901) to the user's id in an event's data; none takes the event's subject.
+    pub user_id_pointer: Option<String>,
+    /// Scheme and host in the place of `https://api.segment.io`.
+    pub endpoint_override: Option<String>,
+    /// Time for a whole request.
+    pub timeout_ms: u32,
 }
 
 /// Text that must not be printed.

@@ -8,9 +8,12 @@ use http::Uri;
 
 use crate::{
     ConfigError, Sink,
-    egress::{ConnectionLimits, Connector, EgressBudget, EgressPolicy, NetworkStack, SystemRoots},
+    egress::{
+        ConnectionLimits, Connector, EgressBudget, EgressPolicy, NetworkStack, SystemRoots, TlsCredentials,
+    },
     kinesis::Kinesis,
     memory,
+    twilio_segment::TwilioSegment,
     webhook::{self, Webhook},
 };
 
@@ -72,6 +75,7 @@ impl Factory {
         match config {
             SinkConfig::Webhook(config) => Webhook::check(config, &self.policy),
             SinkConfig::Kinesis(config) => Kinesis::check(config, &self.policy),
+            SinkConfig::Segment(config) => TwilioSegment::check(config, &self.policy).map(drop),
         }
     }
 
@@ -85,24 +89,26 @@ impl Factory {
             return Ok(network.sink(memory::destination(config)));
         }
         let budget = self.budget.of(account);
-        match config {
-            SinkConfig::Webhook(config) => {
-                let connect = |origin: &Uri, credentials| match (&self.destinations, origin.scheme_str()) {
-                    (Destinations::Simulated(network), _) => {
-                        Connector::over(network.clone(), self.policy.clone(), budget.clone())
-                    }
-                    (Destinations::Network(system_roots), Some("https")) => {
-                        let roots = system_roots.get_or_init(SystemRoots::load);
-                        Connector::new(self.policy.clone(), budget.clone(), roots.client(credentials))
-                    }
-                    (Destinations::Network(_) | Destinations::Memory(_), _) => {
-                        Connector::without_roots(self.policy.clone(), budget.clone())
-                    }
-                };
-                let clock = self.environment.clock().clone();
-                Ok(Arc::new(Webhook::new(config, &self.policy, clock, connect)?))
+        let connect = |origin: &Uri, credentials| match (&self.destinations, origin.scheme_str()) {
+            (Destinations::Simulated(network), _) => {
+                Connector::over(network.clone(), self.policy.clone(), budget.clone())
             }
+            (Destinations::Network(system_roots), Some("https")) => {
+                let roots = system_roots.get_or_init(SystemRoots::load);
+                Connector::new(self.policy.clone(), budget.clone(), roots.client(credentials))
+            }
+            (Destinations::Network(_) | Destinations::Memory(_), _) => {
+                Connector::without_roots(self.policy.clone(), budget.clone())
+            }
+        };
+        let clock = self.environment.clock().clone();
+        match config {
+            SinkConfig::Webhook(config) => Ok(Arc::new(Webhook::new(config, &self.policy, clock, connect)?)),
             SinkConfig::Kinesis(config) => Ok(Arc::new(Kinesis::new(config, &self.policy, budget)?)),
+            SinkConfig::Segment(config) => {
+                let connect = |origin: &Uri| connect(origin, TlsCredentials::default());
+                Ok(Arc::new(TwilioSegment::new(config, &self.policy, clock, connect)?))
+            }
         }
     }
 

@@ -10,9 +10,11 @@ mod sink;
 mod cloudevent;
 mod egress;
 mod failure;
+mod http_client;
 
 mod kinesis;
 pub mod memory;
+mod twilio_segment;
 mod webhook;
 
 mod config_error;

@@ -31,6 +31,7 @@ pub(crate) fn destination(config: &SinkConfig) -> &str {
     match config {
         SinkConfig::Webhook(webhook) => &webhook.destination,
         SinkConfig::Kinesis(kinesis) => &kinesis.arn,
+        SinkConfig::Segment(segment) => segment.write_key.expose(),
     }
 }
 

@@ -1,31 +1,26 @@
 //! CloudEvents as JSON over HTTP/1.1, signed.
-//!
-//! One request per attempt, and a second one where a connection kept alive was lost without an answer. Redirects are never followed, proxies of the environment are not used, and nothing of
-//! an answer is kept but its status, `Retry-After` and a short printable excerpt.
 
-mod answer;
 mod certificates;
 mod headers;
-mod pool;
 mod query;
 mod signature;
 mod template;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use fanfare_environment::Clock;
 use fanfare_model::{Timestamp, WebhookConfig};
 use http::Uri;
-use tokio::time::Instant;
 
 pub use self::certificates::client_certificate;
-pub(crate) use self::signature::random_secret;
-use self::{answer::BodyEnd, pool::Pool, template::RequestTemplate};
+pub(crate) use self::signature::{message_id, random_secret};
+use self::template::RequestTemplate;
 use crate::{
     Abilities, AttemptFuture, ConfigError, Delivery, EgressPolicy, Failure, MaySend, Outcome, Sink,
     cloudevent::{OVERHEAD_BYTES, write_json},
     egress::{Connector, TlsCredentials},
+    http_client::HttpClient,
 };
 
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -34,13 +29,11 @@ const EVENT_BYTES_MAX: usize = 4 << 20;
 /// One destination and its connections.
 pub(crate) struct Webhook {
     template: RequestTemplate,
-    pool: Pool,
-    timeout: Duration,
+    client: HttpClient,
     /// None if each event is a request of its own.
     batch_events_max: Option<usize>,
     /// End of the client certificate's validity, if there is one.
     certificate_expires: Option<Timestamp>,
-    clock: Arc<dyn Clock>,
 }
 
 impl Webhook {
@@ -59,12 +52,10 @@ impl Webhook {
         let credentials = certificates::credentials(config, template.origin())?;
         let connector = connect(template.origin(), credentials);
         Ok(Self {
-            pool: Pool::new(connector, template.origin().clone()),
+            client: HttpClient::new(connector, template.origin().clone(), config.timeout_ms, clock),
             template,
-            timeout: Duration::from_millis(config.timeout_ms.into()),
             batch_events_max: config.batch_events.then_some(config.batch_events_max as usize),
             certificate_expires: config.client_certificate.as_ref().map(|certificate| certificate.expires),
-            clock,
         })
     }
 
@@ -111,31 +102,11 @@ impl Webhook {
     }
 
     async fn request(&self, message_id: &str, body: Vec<u8>, may_send: &MaySend<'_>) -> Outcome {
-        if let Some(why) = certificates::expired(self.certificate_expires, self.clock.unix_ms()) {
+        if let Some(why) = certificates::expired(self.certificate_expires, self.client.clock.unix_ms()) {
             return Outcome::SinkDown { after: None, why };
         }
-        let permit = match self.pool.permit().await {
-            Ok(permit) => permit,
-            Err(error) => return error.into(),
-        };
-        let deadline = Instant::now() + self.timeout;
         let body = Bytes::from(body);
-        let request = || self.template.request(message_id, body.clone(), self.unix_seconds());
-        match self.pool.send(request, may_send, permit, deadline).await {
-            Ok((response, connection)) => {
-                let now = self.unix_seconds();
-                let (outcome, body) = answer::read(response, connection.answer_text, deadline, now).await;
-                if body == BodyEnd::Reached {
-                    self.pool.put_back(connection);
-                }
-                outcome
-            }
-            Err(error) => error.into(),
-        }
-    }
-
-    fn unix_seconds(&self) -> i64 {
-        i64::try_from(self.clock.unix_ms() / 1_000).unwrap_or(i64::MAX)
+        self.client.send(|now| self.template.request(message_id, body.clone(), now), may_send).await
     }
 }
 

@@ -94,6 +94,17 @@ fn check(spec: &NewSink) -> Result<(), ChangeError> {
             }
             check_certificates(webhook)
         }
+        SinkConfig::Segment(segment) => {
+            check_secret("sink.segment.write_key", &segment.write_key)?;
+            segment
+                .user_id_pointer
+                .iter()
+                .try_for_each(|text| check_address("sink.segment.user_id_pointer", text))?;
+            segment
+                .endpoint_override
+                .iter()
+                .try_for_each(|text| check_address("sink.segment.endpoint_override", text))
+        }
         SinkConfig::Kinesis(kinesis) => {
             check_address("sink.kinesis.arn", &kinesis.arn)?;
             let options = [

@@ -34,6 +34,8 @@ pub struct SinkChangeArguments {
     #[command(flatten)]
     kinesis: KinesisChangeArguments,
     #[command(flatten)]
+    segment: SegmentChangeArguments,
+    #[command(flatten)]
     delivery: DeliveryArguments,
     /// Text for people
     #[arg(long, value_name = "TEXT")]
@@ -72,6 +74,20 @@ pub(super) struct KinesisChangeArguments {
     /// Kinesis: endpoint instead of AWS's
     #[arg(long, value_name = "URL")]
     endpoint: Option<String>,
+}
+
+#[derive(Args, Debug, Default)]
+#[group(skip)]
+pub(super) struct SegmentChangeArguments {
+    /// Segment: the write key of the source
+    #[arg(long, value_name = "KEY")]
+    write_key: Option<String>,
+    /// Segment: place of the user's id in the data
+    #[arg(long, value_name = "POINTER")]
+    user_id_pointer: Option<String>,
+    /// Segment: scheme and host instead of https://api.segment.io
+    #[arg(long, value_name = "URL")]
+    segment_endpoint: Option<String>,
 }
 
 pub(super) async fn run(
@@ -133,7 +149,6 @@ fn request(
         headers,
         ..v1::WebhookSink::default()
     };
-    let of_webhook = !paths.0.is_empty();
     let given = arguments.kinesis;
     let kinesis = v1::KinesisSink {
         arn: paths.take("kinesis.arn", given.arn),
@@ -141,18 +156,26 @@ fn request(
         external_id: Some(paths.take("kinesis.external_id", given.external_id)),
         endpoint_override: paths.take("kinesis.endpoint_override", given.endpoint),
     };
-    let of_kinesis = paths.0.iter().any(|path| path.starts_with("kinesis."));
-    let kind = match (of_webhook, of_kinesis) {
-        (true, true) => {
-            return Err(Failure::usage(
-                "a sink is a webhook or a Kinesis stream, and settings of both are given",
-                "see its kind with `fanfare sink get`; a kind cannot be changed",
-            ));
-        }
-        (true, false) => Some(Kind::Webhook(webhook)),
-        (false, true) => Some(Kind::Kinesis(kinesis)),
-        (false, false) => None,
+    let given = arguments.segment;
+    let segment = v1::SegmentSink {
+        write_key: paths.take_secret("segment.write_key", given.write_key),
+        user_id_pointer: paths.take("segment.user_id_pointer", given.user_id_pointer),
+        endpoint_override: paths.take("segment.endpoint_override", given.segment_endpoint),
     };
+    let kinds = [
+        ("webhook.", Kind::Webhook(webhook)),
+        ("kinesis.", Kind::Kinesis(kinesis)),
+        ("segment.", Kind::Segment(segment)),
+    ];
+    let mut named =
+        kinds.into_iter().filter(|(prefix, _)| paths.0.iter().any(|path| path.starts_with(prefix)));
+    let kind = named.next().map(|(_, kind)| kind);
+    if named.next().is_some() {
+        return Err(Failure::usage(
+            "a sink is of one kind, and settings of several are given",
+            "see its kind with `fanfare sink get`; a kind cannot be changed",
+        ));
+    }
     let description = paths.take("description", arguments.description);
     let given = arguments.delivery;
     let delivery = delivery_settings(given);

@@ -2,8 +2,11 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use fanfare_control::{ControlError, KinesisSettings, ListRequest, SinkKind, SinkSettings, WebhookSettings};
-use fanfare_model::{DeliverySettings, Sink, SinkConfig, WebhookMethod};
+use fanfare_control::{
+    ControlError, KinesisSettings, ListRequest, SinkKind, SinkSettings, TwilioSegmentSettings,
+    WebhookSettings,
+};
+use fanfare_model::{DeliverySettings, Secret, Sink, SinkConfig, WebhookMethod};
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -33,6 +36,11 @@ struct KinesisConfiguration {
     external_id: String,
 }
 
+#[derive(Deserialize)]
+struct SegmentConfiguration {
+    write_key: Secret,
+}
+
 pub(super) async fn list(call: &Call) -> Result<RestAnswer, RestError> {
     let in_use = call.parameters.parsed::<bool>("InUse")?;
     let status = call.parameters.get("Status");
@@ -58,13 +66,14 @@ pub(super) async fn list(call: &Call) -> Result<RestAnswer, RestError> {
 pub(super) async fn create(call: &Call) -> Result<RestAnswer, RestError> {
     let description = call.parameters.required("Description")?.to_owned();
     let configuration = call.parameters.required("SinkConfiguration")?;
-    let kind = kind(call.parameters.required("SinkType")?, configuration)?;
+    let sink_type = call.parameters.required("SinkType")?;
+    let kind = kind(sink_type, configuration)?;
     let delivery = DeliverySettings::default();
     let settings = SinkSettings { description, kind: Some(kind), delivery, timeout_ms: None };
     let created = call.control.create_sink(call.tenant, settings).await;
     let created = created.map_err(|error| {
         let refusal = RestError::from(error).of_wrong_request(NOT_CREATED);
-        refusal.naming("sink.webhook", "SinkConfiguration").naming("sink.kinesis", "SinkConfiguration")
+        refusal.naming(&format!("sink.{sink_type}"), "SinkConfiguration")
     })?;
     Ok(RestAnswer::created(&document(call, &created)))
 }
@@ -135,7 +144,16 @@ fn kind(name: &str, configuration: &str) -> Result<SinkKind, RestError> {
                 endpoint_override: None,
             }))
         }
-        _ => Err(wrong(format!("SinkType: {name:?} is not served, use webhook or kinesis"))),
+        "segment" => {
+            let SegmentConfiguration { write_key } =
+                serde_json::from_str(configuration).map_err(unreadable)?;
+            Ok(SinkKind::Segment(TwilioSegmentSettings {
+                write_key,
+                user_id_pointer: None,
+                endpoint_override: None,
+            }))
+        }
+        _ => Err(wrong(format!("SinkType: {name:?} is not served, use webhook, kinesis or segment"))),
     }
 }
 
@@ -157,6 +175,7 @@ fn document(call: &Call, sink: &Sink) -> Value {
         SinkConfig::Kinesis(kinesis) => {
             ("kinesis", json!({ "arn": kinesis.arn, "role_arn": kinesis.role_arn }))
         }
+        SinkConfig::Segment(_) => ("segment", json!({ "write_key": "***" })),
     };
     json!({
         "sid": sink.id.to_string(),

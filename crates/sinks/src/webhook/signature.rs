@@ -79,7 +79,7 @@ impl TwilioSigner {
 /// The `webhook-id` of one event: `evt_` and 32 hex digits of a hash over source and id, the same for every attempt.
 ///
 /// An event's identity is both: two sources may use one id, and a receiver must not take the second event for a repeat.
-pub(super) fn message_id(event: &Event<'_>) -> String {
+pub(crate) fn message_id(event: &Event<'_>) -> String {
     fingerprint("evt_", &Vec::from_iter(identity(event)))
 }
 

@@ -13,13 +13,13 @@ use super::signature::{Signer, TwilioSigner};
 use crate::{
     ConfigError, EgressPolicy,
     egress::{basic_authorization, parse_url},
+    http_client::AGENT,
 };
 
 const BATCH_EVENTS_MAX: u32 = 1000;
 const TIMEOUT_MS_MIN: u32 = 100;
 const TIMEOUT_MS_MAX: u32 = 30_000;
 const AUTH_TOKEN_BYTES_MAX: usize = 256;
-const AGENT: &str = concat!("Fanfare/", env!("CARGO_PKG_VERSION"));
 
 /// Makes signed requests.
 pub(super) struct RequestTemplate {

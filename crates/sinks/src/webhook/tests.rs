@@ -3,7 +3,7 @@ mod certificates;
 mod proxy;
 mod reuse;
 
-use std::{convert::Infallible, net::SocketAddr, sync::Arc};
+use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
 use fanfare_environment::{Environment, Simulation};
 use fanfare_model::{NextAuthToken, PreviousSecret, Secret, Timestamp, WebhookMethod};
@@ -16,6 +16,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
     sync::watch,
+    time::Instant,
 };
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
@@ -331,7 +332,7 @@ async fn endless_body_does_not_delay_the_outcome() {
 async fn idle_connection_is_closed_after_its_idle_time() {
     let (address, serving) = raw_server(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n", End::Wait).await;
     let mut sink = sink(&config(&format!("http://{address}/")));
-    sink.pool.set_idle_max(Duration::from_millis(50));
+    sink.client.set_idle_max(Duration::from_millis(50));
     for connections in 1..=2 {
         assert_eq!(attempt_one(&sink).await, Outcome::Delivered);
         let mut ended = serving.ended.clone();

@@ -139,7 +139,7 @@ fn sinks() {
         SinkConfig::Webhook(config) => {
             sink(other, SinkConfig::Webhook(WebhookConfig { destination, ..config }))
         }
-        SinkConfig::Kinesis(_) => unreachable!("it was made a webhook"),
+        SinkConfig::Kinesis(_) | SinkConfig::Segment(_) => unreachable!("it was made a webhook"),
     };
     let certified = |ca_bytes: usize, chain_bytes: usize, key_bytes: usize| {
         let SinkConfig::Webhook(mut config) = webhook("whsec_AAAA", None) else {

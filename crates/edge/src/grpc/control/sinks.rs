@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use fanfare_control::{KinesisSettings, Resource, SinkKind, SinkSettings, WebhookSettings};
+use fanfare_control::{
+    KinesisSettings, Resource, SinkKind, SinkSettings, TwilioSegmentSettings, WebhookSettings,
+};
 use fanfare_model::{DeliverySettings, Secret, Sink, SinkConfig, WebhookConfig, WebhookMethod};
 use fanfare_proto::v1;
 use tonic::{Request, Response, Status};
@@ -36,6 +38,10 @@ const FIELDS: &[&str] = &[
     "kinesis.role_arn",
     "kinesis.external_id",
     "kinesis.endpoint_override",
+    "segment",
+    "segment.write_key",
+    "segment.user_id_pointer",
+    "segment.endpoint_override",
     "delivery",
     "delivery.concurrency_max",
     "delivery.requests_per_second_max",
@@ -166,10 +172,13 @@ fn merged(mask: &UpdateMask, mut stored: v1::Sink, given: v1::Sink) -> v1::Sink 
         (Some(Kind::Kinesis(stored)), Some(Kind::Kinesis(given))) => merge_kinesis(mask, stored, given),
         (Some(Kind::Webhook(stored)), None) => merge_webhook(mask, stored, v1::WebhookSink::default()),
         (Some(Kind::Kinesis(stored)), None) => merge_kinesis(mask, stored, v1::KinesisSink::default()),
+        (Some(Kind::Segment(stored)), Some(Kind::Segment(given))) => merge_segment(mask, stored, given),
+        (Some(Kind::Segment(stored)), None) => merge_segment(mask, stored, v1::SegmentSink::default()),
         (kind, Some(given)) => {
             let path = match &given {
                 Kind::Webhook(_) => "webhook",
                 Kind::Kinesis(_) => "kinesis",
+                Kind::Segment(_) => "segment",
             };
             if mask.touches(path) {
                 *kind = Some(given);
@@ -215,6 +224,12 @@ fn merge_kinesis(mask: &UpdateMask, stored: &mut v1::KinesisSink, given: v1::Kin
     mask.assign("kinesis.endpoint_override", &mut stored.endpoint_override, given.endpoint_override);
 }
 
+fn merge_segment(mask: &UpdateMask, stored: &mut v1::SegmentSink, given: v1::SegmentSink) {
+    mask.assign_secret("segment.write_key", &mut stored.write_key, given.write_key);
+    mask.assign("segment.user_id_pointer", &mut stored.user_id_pointer, given.user_id_pointer);
+    mask.assign("segment.endpoint_override", &mut stored.endpoint_override, given.endpoint_override);
+}
+
 fn merged_delivery(
     mask: &UpdateMask,
     mut stored: v1::DeliverySettings,
@@ -256,6 +271,11 @@ fn settings(sink: v1::Sink) -> Result<SinkSettings, Problem> {
             role_arn: present(kinesis.role_arn),
             external_id: kinesis.external_id.and_then(present),
             endpoint_override: present(kinesis.endpoint_override),
+        })),
+        v1::sink::Kind::Segment(segment) => Ok(SinkKind::Segment(TwilioSegmentSettings {
+            write_key: Secret::new(segment.write_key.unwrap_or_default()),
+            user_id_pointer: present(segment.user_id_pointer),
+            endpoint_override: present(segment.endpoint_override),
         })),
     });
     let count = |given: u32| Some(given).filter(|given| *given > 0);
@@ -316,16 +336,15 @@ fn with_secrets(sink: &Sink) -> v1::Sink {
         (Some(v1::sink::Kind::Kinesis(kinesis)), SinkConfig::Kinesis(stored)) => {
             kinesis.external_id.clone_from(&stored.external_id);
         }
+        (Some(v1::sink::Kind::Segment(segment)), SinkConfig::Segment(stored)) => {
+            segment.write_key = Some(stored.write_key.expose().to_owned());
+        }
         _ => {}
     }
     message
 }
 
 fn to_message(sink: &Sink) -> v1::Sink {
-    let timeout_ms = match &sink.config {
-        SinkConfig::Webhook(webhook) => webhook.timeout_ms,
-        SinkConfig::Kinesis(kinesis) => kinesis.timeout_ms,
-    };
     let kind = match &sink.config {
         SinkConfig::Webhook(webhook) => v1::sink::Kind::Webhook(webhook_message(webhook)),
         SinkConfig::Kinesis(kinesis) => v1::sink::Kind::Kinesis(v1::KinesisSink {
@@ -333,6 +352,11 @@ fn to_message(sink: &Sink) -> v1::Sink {
             role_arn: kinesis.role_arn.clone().unwrap_or_default(),
             external_id: None,
             endpoint_override: kinesis.endpoint_override.clone().unwrap_or_default(),
+        }),
+        SinkConfig::Segment(segment) => v1::sink::Kind::Segment(v1::SegmentSink {
+            write_key: None,
+            user_id_pointer: segment.user_id_pointer.clone().unwrap_or_default(),
+            endpoint_override: segment.endpoint_override.clone().unwrap_or_default(),
         }),
     };
     v1::Sink {
@@ -349,7 +373,7 @@ fn to_message(sink: &Sink) -> v1::Sink {
             retry_initial: sink.delivery.retry_initial_ms.map(duration_to_api),
             retry_max: sink.delivery.retry_max_ms.map(duration_to_api),
             attempts_max: sink.delivery.attempts_max.unwrap_or(0),
-            timeout: Some(duration_to_api(timeout_ms.into())),
+            timeout: Some(duration_to_api(sink.config.timeout_ms().into())),
         }),
     }
 }

@@ -1,4 +1,4 @@
-//! The connections of one webhook, kept alive between requests.
+//! The connections of one sink, kept alive between requests.
 //!
 //! Connections are never shared between sinks, hence not between tenants. The policy of addresses is applied to each
 //! new connection.

@@ -1,0 +1,67 @@
+//! Requests of the sinks that speak HTTP/1.1.
+//!
+//! One request per attempt, and a second one where a connection kept alive was lost without an answer. Redirects are never
+//! followed, proxies of the environment are not used, and nothing of an answer is kept but its status, `Retry-After` and a short
+//! printable excerpt.
+
+mod answer;
+mod pool;
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use fanfare_environment::Clock;
+use http::{Request, Uri};
+use http_body_util::Full;
+use tokio::time::Instant;
+
+use self::{answer::BodyEnd, pool::Pool};
+use crate::{MaySend, Outcome, egress::Connector};
+
+pub(crate) const AGENT: &str = concat!("Fanfare/", env!("CARGO_PKG_VERSION"));
+
+/// The connections of one sink to one origin.
+pub(crate) struct HttpClient {
+    pool: Pool,
+    timeout: Duration,
+    pub(crate) clock: Arc<dyn Clock>,
+}
+
+impl HttpClient {
+    pub(crate) fn new(connector: Connector, origin: Uri, timeout_ms: u32, clock: Arc<dyn Clock>) -> Self {
+        Self { pool: Pool::new(connector, origin), timeout: Duration::from_millis(timeout_ms.into()), clock }
+    }
+
+    /// The outcome of all events of a request, which is made for the Unix second in which it leaves.
+    pub(crate) async fn send(
+        &self,
+        request: impl Fn(i64) -> Request<Full<Bytes>>,
+        may_send: &MaySend<'_>,
+    ) -> Outcome {
+        let permit = match self.pool.permit().await {
+            Ok(permit) => permit,
+            Err(error) => return error.into(),
+        };
+        let deadline = Instant::now() + self.timeout;
+        match self.pool.send(|| request(self.unix_seconds()), may_send, permit, deadline).await {
+            Ok((response, connection)) => {
+                let now = self.unix_seconds();
+                let (outcome, body) = answer::read(response, connection.answer_text, deadline, now).await;
+                if body == BodyEnd::Reached {
+                    self.pool.put_back(connection);
+                }
+                outcome
+            }
+            Err(error) => error.into(),
+        }
+    }
+
+    fn unix_seconds(&self) -> i64 {
+        i64::try_from(self.clock.unix_ms() / 1_000).unwrap_or(i64::MAX)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_idle_max(&mut self, idle_max: Duration) {
+        self.pool.set_idle_max(idle_max);
+    }
+}

@@ -1,0 +1,124 @@
+//! Events as Track calls of Twilio Segment's HTTP API, in batches.
+//!
+//! Segment answers 200 to calls that it drops, so each call is checked before it is sent.
+//! Source of format and limits: <https://segment.com/docs/connections/sources/catalog/libraries/server/http-api/>.
+
+mod track;
+
+use std::sync::Arc;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use fanfare_environment::Clock;
+use fanfare_model::TwilioSegmentConfig;
+use http::{HeaderValue, Request, Uri, header};
+use http_body_util::Full;
+use url::Position;
+
+use crate::{
+    Abilities, AttemptFuture, ConfigError, Delivery, EgressPolicy, MaySend, Outcome, Sink,
+    egress::{Connector, basic_authorization, parse_url},
+    http_client::{AGENT, HttpClient},
+};
+
+const ENDPOINT: &str = "https://api.segment.io";
+const BATCH_EVENTS_MAX: usize = 100;
+/// Below Segment's 500 KB.
+const BODY_BYTES_MAX: usize = 475_000;
+
+/// One source of Segment.
+pub(crate) struct TwilioSegment {
+    client: HttpClient,
+    /// A request without its body.
+    template: Request<()>,
+    user_id_pointer: Option<String>,
+}
+
+impl TwilioSegment {
+    /// The origin of the requests.
+    pub(crate) fn check(config: &TwilioSegmentConfig, policy: &EgressPolicy) -> Result<Uri, ConfigError> {
+        let wrong = |field, problem: &str| ConfigError { field, problem: problem.to_owned() };
+        let key = config.write_key.expose();
+        if key.is_empty() || !key.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':') {
+            return Err(wrong(
+                "segment.write_key",
+                "is no write key; copy it from the settings of the source",
+            ));
+        }
+        if config.user_id_pointer.as_ref().is_some_and(|pointer| !pointer.starts_with('/')) {
+            return Err(wrong("segment.user_id_pointer", "is no JSON pointer; write it as /customer/id"));
+        }
+        let field = "segment.endpoint_override";
+        let url = parse_url(config.endpoint_override.as_deref().unwrap_or(ENDPOINT), policy);
+        let url = url.map_err(|error| wrong(field, &error.to_string()))?;
+        let is_origin = &url[Position::BeforePath..] == "/" && basic_authorization(&url).is_none();
+        let origin = url.as_str().parse().ok().filter(|_| is_origin);
+        origin.ok_or_else(|| wrong(field, "is more than a scheme and a host; write it as https://host"))
+    }
+
+    pub(crate) fn new(
+        config: &TwilioSegmentConfig,
+        policy: &EgressPolicy,
+        clock: Arc<dyn Clock>,
+        connect: impl FnOnce(&Uri) -> Connector,
+    ) -> Result<Self, ConfigError> {
+        let origin = Self::check(config, policy)?;
+        let credential = format!("Basic {}", STANDARD.encode(format!("{}:", config.write_key.expose())));
+        let mut credential = HeaderValue::try_from(credential).expect("base64 is printable");
+        credential.set_sensitive(true);
+        let template = Request::post("/v1/batch")
+            .header(header::HOST, origin.authority().map_or("", |host| host.as_str()))
+            .header(header::AUTHORIZATION, credential)
+            .header(header::CONTENT_TYPE, "application/json")
+            .header(header::USER_AGENT, AGENT)
+            .body(())
+            .expect("the host of a URI is printable");
+        let client = HttpClient::new(connect(&origin), origin, config.timeout_ms, clock);
+        Ok(Self { client, template, user_id_pointer: config.user_id_pointer.clone() })
+    }
+
+    /// The body, and the outcomes that the events have if Segment takes the body.
+    fn encode(&self, events: &[Delivery]) -> (Bytes, Vec<Outcome>) {
+        let (mut calls, mut size_bytes, mut outcomes) = (Vec::new(), 0, Vec::new());
+        for delivery in events {
+            match track::encode(delivery, self.user_id_pointer.as_deref()) {
+                Ok(call) if size_bytes + call.len() > BODY_BYTES_MAX => break,
+                Ok(call) => {
+                    size_bytes += call.len() + 1;
+                    calls.push(call);
+                    outcomes.push(Outcome::Delivered);
+                }
+                Err(why) => outcomes.push(Outcome::Rejected { why }),
+            }
+        }
+        // A call may be larger than its stored event. The events behind one without room wait too, which keeps their order.
+        outcomes.resize(events.len(), Outcome::Withheld);
+        (format!(r#"{{"batch":[{}]}}"#, calls.join(",")).into(), outcomes)
+    }
+}
+
+impl Sink for TwilioSegment {
+    fn abilities(&self) -> Abilities {
+        Abilities {
+            batch_events_max: BATCH_EVENTS_MAX,
+            batch_bytes_max: BODY_BYTES_MAX,
+            event_bytes_max: track::CALL_BYTES_MAX,
+            // A call that is refused here is not sent, and a later one of its key would pass it.
+            keeps_key_order_in_batch: false,
+            atomic_batch: true,
+        }
+    }
+
+    fn attempt<'a>(&'a self, events: Vec<Delivery>, may_send: &'a MaySend<'a>) -> AttemptFuture<'a> {
+        Box::pin(async move {
+            let (body, mut outcomes) = self.encode(&events);
+            if outcomes.contains(&Outcome::Delivered) {
+                let request = |_| self.template.clone().map(|()| Full::new(body.clone()));
+                let answered = self.client.send(request, may_send).await;
+                let sent = outcomes.iter_mut().filter(|outcome| **outcome == Outcome::Delivered);
+                sent.for_each(|outcome| outcome.clone_from(&answered));
+            }
+            outcomes
+        })
+    }
+}

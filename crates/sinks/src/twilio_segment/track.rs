@@ -1,0 +1,122 @@
+//! One event as a Track call (<https://segment.com/docs/connections/spec/track/>). The data is copied byte for byte.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde_json::{Value, value::RawValue};
+
+use crate::{Delivery, Failure, cloudevent::write_json, webhook::message_id};
+
+/// Segment's 32 KB.
+pub(super) const CALL_BYTES_MAX: usize = 32_000;
+
+type JsonMembers<'a> = BTreeMap<&'a str, &'a RawValue>;
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct TrackCall<'a> {
+    r#type: &'static str,
+    event: &'a str,
+    /// Segment drops repeats by it.
+    message_id: String,
+    #[serde(flatten)]
+    user: TrackedUser<'a>,
+    timestamp: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    properties: Option<&'a RawValue>,
+    context: TrackContext<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+enum TrackedUser<'a> {
+    UserId(String),
+    AnonymousId(&'a str),
+}
+
+#[derive(Serialize)]
+struct TrackContext<'a> {
+    /// The event's attributes.
+    cloudevent: JsonMembers<'a>,
+}
+
+/// # Errors
+/// If Segment would drop the call: it is too large, has no user, or its data is no object.
+pub(super) fn encode(delivery: &Delivery, user_id_pointer: Option<&str>) -> Result<String, Failure> {
+    let unfit = |message: &str| Failure::new(Failure::ENCODING, message);
+    let mut json = Vec::new();
+    let event = write_json(&mut json, delivery)?;
+    let mut members: JsonMembers<'_> =
+        serde_json::from_slice(&json).map_err(|error| unfit(&error.to_string()))?;
+    let properties = members.remove("data");
+    if members.contains_key("data_base64") || properties.is_some_and(|data| !data.get().starts_with('{')) {
+        return Err(unfit("the data is no JSON object, as the properties of a Track call are"));
+    }
+    let user = match (user_id_pointer, event.text_attribute("subject")) {
+        (Some(pointer), _) => {
+            let id = properties.and_then(|data| user_id(data, pointer));
+            TrackedUser::UserId(id.ok_or_else(|| unfit(&format!("the data has no user id at {pointer}")))?)
+        }
+        (None, Some(subject)) => TrackedUser::UserId(subject.to_owned()),
+        (None, None) => TrackedUser::AnonymousId(event.id),
+    };
+    let call = TrackCall {
+        r#type: "track",
+        event: event.event_type,
+        message_id: message_id(&event),
+        user,
+        timestamp: members.remove("time"),
+        properties,
+        context: TrackContext { cloudevent: members },
+    };
+    let call = serde_json::to_string(&call).expect("a call has only text keys");
+    if call.len() > CALL_BYTES_MAX {
+        let message = format!("the Track call has {} bytes, Segment takes {CALL_BYTES_MAX}", call.len());
+        return Err(Failure::new(Failure::TOO_LARGE, &message));
+    }
+    Ok(call)
+}
+
+fn user_id(data: &RawValue, pointer: &str) -> Option<String> {
+    match serde_json::from_str::<Value>(data.get()).ok()?.pointer(pointer)? {
+        Value::String(id) if !id.is_empty() => Some(id.clone()),
+        Value::Number(id) => Some(id.to_string()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::EventBuilder;
+
+    fn event(data: &str) -> EventBuilder {
+        EventBuilder::new("e1", "/shop", "paid").data_text(data)
+    }
+
+    #[test]
+    fn the_user_is_in_the_data_or_the_subject_or_anonymous() {
+        let data = r#"{"by": {"id": 7}, "sum": 1.10}"#;
+        for (subject, pointer, expected) in [
+            ("ann", Some("/by/id"), r#""userId":"7""#),
+            ("ann", None, r#""userId":"ann""#),
+            ("", None, r#""anonymousId":"e1""#),
+        ] {
+            let call = encode(&event(data).text("subject", subject).delivery(), pointer).unwrap();
+            assert!(call.contains(expected) && call.contains(data), "{call}");
+        }
+    }
+
+    #[test]
+    fn a_call_that_segment_would_drop_in_silence_is_refused() {
+        let large = format!(r#"{{"id": "{}"}}"#, "x".repeat(CALL_BYTES_MAX / 2));
+        for (data, pointer, class) in [
+            ("[1]", None, Failure::ENCODING),
+            ("no JSON", None, Failure::ENCODING),
+            (r#"{"id": ""}"#, Some("/id"), Failure::ENCODING),
+            (&large, Some("/id"), Failure::TOO_LARGE),
+        ] {
+            assert_eq!(encode(&event(data).delivery(), pointer).unwrap_err().class, class);
+        }
+    }
+}
