@@ -16,15 +16,16 @@ pub struct NewSink {
 impl NewSink {
     /// True if it has a setting that commands before version 8 do not know.
     pub(crate) fn needs_version_8(&self) -> bool {
-        match &self.config {
-            SinkConfig::Webhook(webhook) => {
-                webhook.signs_as_account
-                    || webhook.method == WebhookMethod::Get
-                    || !webhook.headers.is_empty()
+        !self.delivery.profile.is_standard()
+            || match &self.config {
+                SinkConfig::Webhook(webhook) => {
+                    webhook.signs_as_account
+                        || webhook.method == WebhookMethod::Get
+                        || !webhook.headers.is_empty()
+                }
+                SinkConfig::Kinesis(_) => false,
+                SinkConfig::Segment(_) => true,
             }
-            SinkConfig::Kinesis(_) => false,
-            SinkConfig::Segment(_) => true,
-        }
     }
 }
 

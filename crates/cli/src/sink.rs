@@ -153,6 +153,17 @@ struct DeliveryArguments {
     /// Time for a whole request, 100 to 30000 [default: 15000]
     #[arg(long, value_name = "MILLISECONDS")]
     timeout_ms: Option<u32>,
+    /// The rules by which failures are judged [default: standard]
+    #[arg(long, value_enum)]
+    profile: Option<ProfileArgument>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum ProfileArgument {
+    /// Give an event up only when the sink is known to take others
+    Standard,
+    /// Give it up at the first 4xx but 429, and after four hours; wait 5 s for an answer at most
+    Twilio,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -268,6 +279,9 @@ fn delivery_fields(delivery: &v1::DeliverySettings) -> OutputFields {
         ("timeoutMs", delivery.timeout),
     ];
     let mut fields = OutputFields::new();
+    if delivery.profile() == v1::DeliveryProfile::Twilio {
+        fields = fields.with("profile", "twilio");
+    }
     for (name, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
         fields = fields.with(name, &count);
     }
@@ -367,6 +381,10 @@ fn delivery_settings(arguments: DeliveryArguments) -> v1::DeliverySettings {
         retry_max: arguments.retry_max_ms.map(duration),
         attempts_max: arguments.attempts_max.unwrap_or(0),
         timeout: arguments.timeout_ms.map(duration),
+        profile: match arguments.profile {
+            None | Some(ProfileArgument::Standard) => v1::DeliveryProfile::Unspecified.into(),
+            Some(ProfileArgument::Twilio) => v1::DeliveryProfile::Twilio.into(),
+        },
     }
 }
 

@@ -19,6 +19,7 @@ use crate::{
 pub(crate) const OVERLAP_DEFAULT_MS: u64 = 24 * 60 * 60 * 1000;
 pub(crate) const OVERLAP_MAX_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 const TIMEOUT_DEFAULT_MS: u32 = 15_000;
+const TWILIO_TIMEOUT_MS: u32 = 5_000;
 const BATCH_EVENTS_DEFAULT: u32 = 100;
 
 const CONCURRENCY: RangeInclusive<u64> = 1..=1024;
@@ -318,14 +319,9 @@ pub async fn test_sink(
         append_time: Timestamp(control.environment.clock().unix_ms()),
         dataschema: None,
     };
-    match sink.attempt(vec![delivery], &|| true).await.pop() {
-        Some(
-            Outcome::Retry { why, .. }
-            | Outcome::Throttled { why, .. }
-            | Outcome::Rejected { why }
-            | Outcome::SinkDown { why, .. },
-        ) => Err(ControlError::SinkTest { why }),
-        Some(Outcome::Delivered | Outcome::Withheld) | None => Ok(()),
+    match sink.attempt(vec![delivery], &|| true).await.iter().find_map(Outcome::failure) {
+        Some(why) => Err(ControlError::SinkTest { why: why.clone() }),
+        None => Ok(()),
     }
 }
 
@@ -334,6 +330,8 @@ fn new_sink(settings: SinkSettings) -> Result<NewSink, FieldViolation> {
     check_delivery(&delivery)?;
     check_range("sink.delivery.timeout", timeout_ms, &TIMEOUT_MS, " ms")?;
     let timeout_ms = timeout_ms.and_then(|given| u32::try_from(given).ok()).unwrap_or(TIMEOUT_DEFAULT_MS);
+    let timeout_ms =
+        if delivery.profile.is_standard() { timeout_ms } else { timeout_ms.min(TWILIO_TIMEOUT_MS) };
     Ok(NewSink { description, config: config(kind, timeout_ms)?, delivery })
 }
 

@@ -11,6 +11,7 @@ mod circuit_breaker;
 mod concurrency;
 mod failure_streak;
 mod pause;
+pub(crate) mod profile;
 
 use std::time::Duration;
 
@@ -128,6 +129,9 @@ fn judge_retry(history: &History, after: Option<Duration>) -> Verdict {
 
 /// The rejection of an event is the event's own fault.
 fn is_confirmed(history: &History, policy: &RetryPolicy) -> bool {
+    if policy.rejections_min == 0 {
+        return true;
+    }
     let Some(Rejections { first_ms, count, at_deliveries }) = history.rejections else { return false };
     let is_only_key = !history.has_other_keys
         && count + 1 >= policy.rejections_min

@@ -44,6 +44,7 @@ pub struct RetryPolicy {
     /// overtakes it.
     pub attempts_max: Option<u32>,
     /// Rejections after which an event becomes a dead letter where no other key proves that the sink takes events.
+    /// With 0 the first rejection is final.
     pub rejections_min: u32,
     /// The least time that they take.
     pub rejected_for_min_ms: u64,

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use fanfare_model::{DeliverySettings, Sink as SinkConfiguration, SinkConfig, SinkId};
+use fanfare_model::{DeliveryProfile, DeliverySettings, Sink as SinkConfiguration, SinkConfig, SinkId};
 use fanfare_sinks::{Factory, Sink};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -25,6 +25,7 @@ pub(crate) struct OpenSink {
     pub(crate) breaker: Arc<SharedBreaker>,
     /// The node's, with the settings of the sink.
     pub(crate) retry: RetryPolicy,
+    pub(crate) profile: DeliveryProfile,
     /// Shared by all sinks of the kind.
     pub(crate) attempts: Arc<AttemptMetrics>,
     concurrency_max: usize,
@@ -98,7 +99,17 @@ impl SinkPool {
         let retry = with_settings(&self.options.retry, settings);
         let attempts = self.attempts.lock().entry(config.config.kind()).or_default().clone();
         let (revision, config) = (config.revision, config.config.clone());
-        OpenSink { revision, sink, permits, breaker, retry, attempts, concurrency_max, config }
+        OpenSink {
+            revision,
+            sink,
+            permits,
+            breaker,
+            retry,
+            profile: settings.profile,
+            attempts,
+            concurrency_max,
+            config,
+        }
     }
 }
 
@@ -110,6 +121,7 @@ fn with_settings(of_node: &RetryPolicy, settings: &DeliverySettings) -> RetryPol
         initial_ms: settings.retry_initial_ms.unwrap_or(of_node.initial_ms).min(max_ms),
         max_ms,
         attempts_max: settings.attempts_max.or(of_node.attempts_max),
+        rejections_min: if settings.profile.is_standard() { of_node.rejections_min } else { 0 },
         ..of_node.clone()
     }
 }

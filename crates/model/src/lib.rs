@@ -20,7 +20,7 @@ pub use partition::{PartitionId, Stream};
 pub use position::{Offset, Timestamp};
 pub use sid::{AccountId, KeyId, RedriveId, SidError, SinkId, SubscriptionId};
 pub use sink::{
-    ClientCertificate, DeliverySettings, KinesisConfig, NextAuthToken, PreviousSecret, Secret, Sink,
-    SinkConfig, TwilioSegmentConfig, WebhookConfig, WebhookMethod,
+    ClientCertificate, DeliveryProfile, DeliverySettings, KinesisConfig, NextAuthToken, PreviousSecret,
+    Secret, Sink, SinkConfig, TwilioSegmentConfig, WebhookConfig, WebhookMethod,
 };
 pub use subscription::{StartAt, SubscribedType, Subscription};

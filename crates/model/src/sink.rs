@@ -35,6 +35,26 @@ pub struct DeliverySettings {
     pub retry_max_ms: Option<u64>,
     /// Tries of an event that fails alone before it becomes a dead letter.
     pub attempts_max: Option<u32>,
+    #[serde(skip_serializing_if = "DeliveryProfile::is_standard")]
+    pub profile: DeliveryProfile,
+}
+
+/// The rules by which a sink's failures are judged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DeliveryProfile {
+    /// An event is given up only when the sink is known to take others.
+    #[default]
+    Standard,
+    /// As Twilio's Event Streams: an event is given up at the first 3xx or 4xx but 429, and after four hours.
+    Twilio,
+}
+
+impl DeliveryProfile {
+    #[must_use]
+    pub fn is_standard(&self) -> bool {
+        *self == Self::Standard
+    }
 }
 
 /// The kind of a sink and its configuration.

@@ -39,6 +39,8 @@ impl Failure {
     pub const ENCODING: &'static str = "encoding";
     /// The event is larger than the sink can take.
     pub const TOO_LARGE: &'static str = "too_large";
+    /// The event is older than the sink's delivery profile allows.
+    pub const TOO_OLD: &'static str = "too_old";
     pub const THROTTLED: &'static str = "throttled";
     /// Credentials missing or refused.
     pub const CREDENTIALS: &'static str = "credentials";

@@ -68,6 +68,20 @@ pub enum Outcome {
     },
 }
 
+impl Outcome {
+    /// None if the event was delivered, or not sent.
+    #[must_use]
+    pub fn failure(&self) -> Option<&Failure> {
+        match self {
+            Self::Delivered | Self::Withheld => None,
+            Self::Retry { why, .. }
+            | Self::Throttled { why, .. }
+            | Self::Rejected { why }
+            | Self::SinkDown { why, .. } => Some(why),
+        }
+    }
+}
+
 /// Limits and guarantees of a sink's attempts, by which delivery plans them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Abilities {

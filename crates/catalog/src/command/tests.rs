@@ -12,6 +12,7 @@ fn delivery() -> DeliverySettings {
         retry_initial_ms: Some(500),
         retry_max_ms: None,
         attempts_max: Some(20),
+        profile: fanfare_model::DeliveryProfile::Standard,
     }
 }
 

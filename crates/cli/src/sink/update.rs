@@ -185,6 +185,7 @@ fn request(
     paths.take("delivery.retry_max", given.retry_max_ms);
     paths.take("delivery.attempts_max", given.attempts_max);
     paths.take("delivery.timeout", given.timeout_ms);
+    paths.take("delivery.profile", given.profile.map(drop));
     if paths.0.is_empty() {
         return Err(Failure::usage(
             "nothing to change is given",

@@ -28,7 +28,7 @@ use super::LeaderContext;
 use crate::{
     catch_up_limiter::ProgressFloor,
     filter::FilterHistory,
-    judgement::AttemptTicket,
+    judgement::{AttemptTicket, profile},
     sink_pool::OpenSink,
     subscription::{
         Subscription,
@@ -348,13 +348,18 @@ impl Worker {
             let may_send =
                 || lease.as_ref().is_some_and(LeaderLease::is_valid) && subscription.sends_to(&open);
             let begun = Instant::now();
-            let mut outcomes = sink.attempt(deliveries, &may_send).await;
+            let outcomes = match profile::overdue(open.profile, &deliveries, || partition.now()) {
+                Some(outcomes) => outcomes,
+                None => sink.attempt(deliveries, &may_send).await,
+            };
+            let mut outcomes: Vec<_> =
+                outcomes.into_iter().map(|one| profile::classified(open.profile, one)).collect();
             let append_times = items.iter().map(|item| item.event.append_time);
             open.attempts.record(begun.elapsed(), partition.now(), append_times.zip(&outcomes));
             drop((request, permit, catch_up_permit));
             outcomes.resize_with(items.len(), || Outcome::Retry {
                 after: None,
-                why: Failure { class: "sink", status: 0, message: "the sink gave no outcome".to_owned() },
+                why: Failure::new("sink", "the sink gave no outcome"),
             });
             let results = items.into_iter().zip(outcomes);
             let results = results.map(|(item, outcome)| AttemptResult { item, outcome }).collect();

@@ -53,3 +53,8 @@ fn required<T>(field: &str, object: Option<T>) -> Result<T, Problem> {
 fn present(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
+
+/// The value of an enum; one that this version does not know is refused rather than taken for the default.
+fn known<E: TryFrom<i32>>(field: &'static str, number: i32) -> Result<E, Problem> {
+    E::try_from(number).map_err(|_| Problem::field(field, "has a value that this version does not know"))
+}

@@ -9,7 +9,7 @@ use fanfare_proto::{cloudevents::v1::CloudEvent, v1};
 use prost::Message;
 use tonic::{Request, Response, Status};
 
-use super::{ControlServices, open, present, redrives};
+use super::{ControlServices, known, open, present, redrives};
 use crate::{
     grpc::{position, time::to_api},
     page::PagedList,
@@ -114,11 +114,6 @@ async fn list(
         stored.filter_map(|stored| stored.event.as_mut()).for_each(|event| event.data = None);
     }
     Ok(v1::ListDeadLettersResponse { dead_letters, next_page_token: list.token(listed.next) })
-}
-
-/// The value of an enum; one that this version does not know is refused rather than taken for the default.
-fn known<E: TryFrom<i32>>(field: &'static str, number: i32) -> Result<E, Problem> {
-    E::try_from(number).map_err(|_| Problem::field(field, "has a value that this version does not know"))
 }
 
 fn to_message(dead_letter: DeadLetter) -> v1::DeadLetter {

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use fanfare_control::{
     KinesisSettings, Resource, SinkKind, SinkSettings, TwilioSegmentSettings, WebhookSettings,
 };
-use fanfare_model::{DeliverySettings, Secret, Sink, SinkConfig, WebhookConfig, WebhookMethod};
+use fanfare_model::{
+    DeliveryProfile, DeliverySettings, Secret, Sink, SinkConfig, WebhookConfig, WebhookMethod,
+};
 use fanfare_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::{ControlServices, open, present, required, update_mask::UpdateMask};
+use super::{ControlServices, known, open, present, required, update_mask::UpdateMask};
 use crate::{
     destination,
     grpc::time::{duration_from_api, duration_ms, duration_to_api, to_api},
@@ -49,6 +51,7 @@ const FIELDS: &[&str] = &[
     "delivery.retry_max",
     "delivery.attempts_max",
     "delivery.timeout",
+    "delivery.profile",
 ];
 
 #[tonic::async_trait]
@@ -245,6 +248,7 @@ fn merged_delivery(
     mask.assign("delivery.retry_max", &mut stored.retry_max, given.retry_max);
     mask.assign("delivery.attempts_max", &mut stored.attempts_max, given.attempts_max);
     mask.assign("delivery.timeout", &mut stored.timeout, given.timeout);
+    mask.assign("delivery.profile", &mut stored.profile, given.profile);
     stored
 }
 
@@ -285,6 +289,10 @@ fn settings(sink: v1::Sink) -> Result<SinkSettings, Problem> {
         retry_initial_ms: duration_ms("sink.delivery.retry_initial", delivery.retry_initial)?,
         retry_max_ms: duration_ms("sink.delivery.retry_max", delivery.retry_max)?,
         attempts_max: count(delivery.attempts_max),
+        profile: match known("sink.delivery.profile", delivery.profile)? {
+            v1::DeliveryProfile::Unspecified => DeliveryProfile::Standard,
+            v1::DeliveryProfile::Twilio => DeliveryProfile::Twilio,
+        },
     };
     Ok(SinkSettings { description: sink.description, kind: kind.transpose()?, delivery, timeout_ms })
 }
@@ -373,6 +381,10 @@ fn to_message(sink: &Sink) -> v1::Sink {
             retry_initial: sink.delivery.retry_initial_ms.map(duration_to_api),
             retry_max: sink.delivery.retry_max_ms.map(duration_to_api),
             attempts_max: sink.delivery.attempts_max.unwrap_or(0),
+            profile: match sink.delivery.profile {
+                DeliveryProfile::Standard => v1::DeliveryProfile::Unspecified.into(),
+                DeliveryProfile::Twilio => v1::DeliveryProfile::Twilio.into(),
+            },
             timeout: Some(duration_to_api(sink.config.timeout_ms().into())),
         }),
     }

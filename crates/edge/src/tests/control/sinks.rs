@@ -209,6 +209,7 @@ async fn delivery_settings_are_kept_changed_by_mask_and_refused_by_field() {
         retry_max: seconds(60),
         attempts_max: 20,
         timeout: seconds(5),
+        profile: 0,
     };
     let created = caller.sink(Sink { delivery: Some(given), ..with(|_| ()) }).await.unwrap();
     assert_eq!(created.delivery, Some(given));
