@@ -181,4 +181,4 @@ fn requests(records: Vec<Record>) -> Vec<Vec<Record>> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

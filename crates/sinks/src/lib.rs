@@ -20,6 +20,8 @@ mod webhook;
 mod config_error;
 #[cfg(test)]
 mod fixture;
+#[cfg(test)]
+mod tests;
 
 pub use self::{
     config_error::ConfigError,

@@ -122,3 +122,6 @@ impl Sink for TwilioSegment {
         })
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

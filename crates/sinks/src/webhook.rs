@@ -136,4 +136,4 @@ impl Sink for Webhook {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -9,10 +9,20 @@ use super::*;
 use crate::{
     EgressProxy, Factory,
     fixture::{self, EventBuilder, always, delivery, proxy::Proxy},
+    tests::Kind,
 };
 
 const ARN: &str = "arn:aws:kinesis:eu-central-1:123456789012:stream/orders";
 const ROLE: &str = "arn:aws:iam::210987654321:role/writer";
+
+pub(crate) const KIND: Kind = Kind {
+    name: "kinesis",
+    open: |url, timeout_ms| std::sync::Arc::new(sink(&KinesisConfig { timeout_ms, ..config(url) }, &dev())),
+    events: |seen| records(seen).into_iter().map(|(_, event)| event).collect(),
+    taken: |seen| put_records(seen, &|_| None),
+    throttled: (400, r#"{"__type": "ProvisionedThroughputExceededException"}"#),
+    credentials_expired: (400, r#"{"__type": "ExpiredTokenException"}"#),
+};
 
 fn config(endpoint: &str) -> KinesisConfig {
     KinesisConfig {
@@ -78,13 +88,7 @@ fn records(seen: &ReceivedRequest) -> Vec<(String, Value)> {
 }
 
 fn why(outcome: &Outcome) -> &Failure {
-    match outcome {
-        Outcome::Delivered | Outcome::Withheld => panic!("nothing failed"),
-        Outcome::Retry { why, .. }
-        | Outcome::Throttled { why, .. }
-        | Outcome::Rejected { why }
-        | Outcome::SinkDown { why, .. } => why,
-    }
+    outcome.failure().expect("it failed")
 }
 
 fn class(outcome: &Outcome) -> (&'static str, &'static str) {

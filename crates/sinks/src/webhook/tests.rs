@@ -24,9 +24,37 @@ use super::*;
 use crate::{
     Failure, fixture,
     fixture::{EventBuilder, always},
+    tests::Kind,
 };
 
 const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
+
+pub(crate) const KINDS: [Kind; 3] = [
+    Kind::of_http(
+        "webhook",
+        |url, timeout_ms| Arc::new(sink(&WebhookConfig { timeout_ms, ..config(url) })),
+        |seen| vec![serde_json::from_slice(&seen.body).unwrap()],
+    ),
+    Kind::of_http(
+        "webhook with batches",
+        |url, timeout_ms| {
+            Arc::new(sink(&WebhookConfig {
+                timeout_ms,
+                batch_events: true,
+                batch_events_max: 10,
+                ..config(url)
+            }))
+        },
+        |seen| serde_json::from_slice(&seen.body).unwrap(),
+    ),
+    Kind::of_http(
+        "webhook by GET",
+        |url, timeout_ms| {
+            Arc::new(sink(&WebhookConfig { timeout_ms, method: WebhookMethod::Get, ..config(url) }))
+        },
+        |seen| vec![url::form_urlencoded::parse(seen.target.as_bytes()).collect()],
+    ),
+];
 
 fn config(destination: &str) -> WebhookConfig {
     WebhookConfig {

@@ -1,0 +1,169 @@
+//! The contract of [`Sink`], which every kind has to keep, judged by what its receiver got. A new kind is one line in [`kinds`].
+
+use std::{sync::Arc, time::Duration};
+
+use fanfare_testkit::{Answer, ReceivedRequest, Receiver, answer_with};
+use serde_json::Value;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+    time::{interval, timeout},
+};
+
+use crate::{
+    Delivery, Outcome, Sink,
+    fixture::{EventBuilder, always, delivery},
+    kinesis, twilio_segment, webhook,
+};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+
+fn kinds() -> impl Iterator<Item = Kind> {
+    webhook::tests::KINDS.into_iter().chain([kinesis::tests::KIND, twilio_segment::tests::KIND])
+}
+
+/// Makes a sink of a URL and a timeout in milliseconds.
+type Open = fn(&str, u32) -> Arc<dyn Sink>;
+/// The attributes of each event of a request.
+type Events = fn(&ReceivedRequest) -> Vec<Value>;
+
+/// A kind of sink, and the protocol of its receivers.
+#[derive(Clone, Copy)]
+pub(crate) struct Kind {
+    pub(crate) name: &'static str,
+    pub(crate) open: Open,
+    pub(crate) events: Events,
+    pub(crate) taken: fn(&ReceivedRequest) -> Answer,
+    pub(crate) throttled: (u16, &'static str),
+    pub(crate) credentials_expired: (u16, &'static str),
+}
+
+impl Kind {
+    /// A kind whose receivers answer by their status.
+    pub(crate) const fn of_http(name: &'static str, open: Open, events: Events) -> Self {
+        Self {
+            name,
+            open,
+            events,
+            taken: |_| answer_with(200, ""),
+            throttled: (429, ""),
+            credentials_expired: (401, ""),
+        }
+    }
+
+    fn sink(self, receiver: &Receiver) -> Arc<dyn Sink> {
+        (self.open)(&format!("http://{}", receiver.address()), 30_000)
+    }
+
+    async fn send(self, receiver: &Receiver, events: &[Delivery]) -> Vec<Outcome> {
+        let (sink, mut outcomes) = (self.sink(receiver), Vec::new());
+        for batch in events.chunks(sink.abilities().batch_events_max) {
+            outcomes.extend(sink.attempt(batch.to_vec(), &always).await);
+        }
+        outcomes
+    }
+
+    /// The ids of the events that arrived.
+    fn ledger(self, receiver: &Receiver) -> Vec<Value> {
+        receiver.requests().iter().flat_map(self.events).map(|event| event["id"].clone()).collect()
+    }
+}
+
+#[tokio::test]
+async fn an_event_that_cannot_be_sent_fails_alone() {
+    let unfit = EventBuilder::new("unfit", "/orders", "t").text("Upper", "x").delivery();
+    for kind in kinds() {
+        let receiver = Receiver::start(kind.taken).await;
+        let outcomes = kind.send(&receiver, &[delivery(1), unfit.clone(), delivery(2)]).await;
+        assert!(
+            matches!(outcomes[..], [Outcome::Delivered, Outcome::Rejected { .. }, Outcome::Delivered]),
+            "{}",
+            kind.name
+        );
+        assert_eq!(kind.ledger(&receiver), ["evt-1", "evt-2"], "{}", kind.name);
+    }
+}
+
+#[tokio::test]
+async fn the_largest_event_arrives_or_is_rejected_without_a_request() {
+    for kind in kinds() {
+        let receiver = Receiver::start(kind.taken).await;
+        let data =
+            format!(r#"{{"text":"{}"}}"#, "x".repeat(kind.sink(&receiver).abilities().event_bytes_max - 50));
+        let outcomes =
+            kind.send(&receiver, &[EventBuilder::new("large", "/", "t").data_text(&data).delivery()]).await;
+        let seen = (&outcomes[0], kind.ledger(&receiver).len());
+        assert!(
+            matches!(seen, (Outcome::Delivered, 1) | (Outcome::Rejected { .. }, 0)),
+            "{}: {seen:?}",
+            kind.name
+        );
+    }
+}
+
+#[tokio::test]
+async fn throttling_and_expired_credentials_blame_no_event_and_are_not_retried() {
+    for kind in kinds() {
+        let answered = async |(status, body): (u16, &'static str)| {
+            let receiver = Receiver::start(move |_| answer_with(status, body)).await;
+            let outcomes = kind.send(&receiver, &[delivery(1), delivery(2)]).await;
+            assert_eq!(kind.ledger(&receiver), ["evt-1", "evt-2"], "{}", kind.name);
+            outcomes
+        };
+        let outcomes = answered(kind.throttled).await;
+        assert!(
+            matches!(outcomes[..], [Outcome::Throttled { .. }, Outcome::Throttled { .. }]),
+            "{}",
+            kind.name
+        );
+        let outcomes = answered(kind.credentials_expired).await;
+        assert!(
+            matches!(outcomes[..], [Outcome::SinkDown { .. }, Outcome::SinkDown { .. }]),
+            "{}",
+            kind.name
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_deposed_leader_sends_nothing_and_its_successor_repeats_the_same_bytes() {
+    for kind in kinds() {
+        let receiver = Receiver::start(kind.taken).await;
+        let deposed = kind.sink(&receiver);
+        deposed.attempt(vec![delivery(1)], &always).await;
+        assert_eq!(deposed.attempt(vec![delivery(2)], &|| false).await, [Outcome::Withheld], "{}", kind.name);
+        kind.send(&receiver, &[delivery(1)]).await;
+        let sent = |seen: ReceivedRequest| (seen.target, seen.body, seen.headers.get("webhook-id").cloned());
+        let requests: Vec<_> = receiver.requests().into_iter().map(sent).collect();
+        assert!(requests.len() == 2 && requests[0] == requests[1], "{}: {requests:?}", kind.name);
+    }
+}
+
+/// Reads a request, and adds `drop` to the head of the answer again and again.
+async fn drip(listener: TcpListener, drop: &[u8]) -> std::io::Result<()> {
+    let (mut stream, _) = listener.accept().await?;
+    stream.read_u8().await?;
+    stream.write_all(b"HTTP/1.1 200 OK\r\nx-slow: ").await?;
+    let mut drops = interval(Duration::from_millis(20));
+    loop {
+        drops.tick().await;
+        stream.write_all(drop).await?;
+    }
+}
+
+#[tokio::test]
+async fn an_answer_that_hangs_or_drips_ends_the_attempt_and_settles_nothing() {
+    for (kind, drop) in kinds().flat_map(|kind| [(kind, ""), (kind, "x")]) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let sink = (kind.open)(&format!("http://{}", listener.local_addr().unwrap()), 300);
+        let outcomes = tokio::select! {
+            outcomes = timeout(DEADLINE, sink.attempt(vec![delivery(1)], &always)) => outcomes.expect(kind.name),
+            Ok(()) = drip(listener, drop.as_bytes()) => unreachable!("it ends by an error"),
+        };
+        assert!(
+            matches!(outcomes[..], [Outcome::Retry { .. } | Outcome::SinkDown { .. }]),
+            "{}: {outcomes:?}",
+            kind.name
+        );
+    }
+}

@@ -1,0 +1,40 @@
+use fanfare_environment::Environment;
+use fanfare_model::{Secret, SinkConfig};
+use fanfare_testkit::{ReceivedRequest, Receiver};
+use serde_json::Value;
+
+use super::*;
+use crate::{
+    Factory,
+    fixture::{ACCOUNT, EventBuilder, always},
+    tests::Kind,
+};
+
+pub(crate) const KIND: Kind = Kind::of_http("segment", open, events);
+
+fn open(url: &str, timeout_ms: u32) -> Arc<dyn Sink> {
+    let config = TwilioSegmentConfig {
+        write_key: Secret::new("key".to_owned()),
+        user_id_pointer: None,
+        endpoint_override: Some(url.to_owned()),
+        timeout_ms,
+    };
+    let policy = EgressPolicy { allow_http: true, allow_loopback: true, ..EgressPolicy::default() };
+    Factory::new(policy, Environment::system()).build(ACCOUNT, &SinkConfig::Segment(config)).unwrap()
+}
+
+fn events(seen: &ReceivedRequest) -> Vec<Value> {
+    let body: Value = serde_json::from_slice(&seen.body).unwrap();
+    body["batch"].as_array().unwrap().iter().map(|call| call["context"]["cloudevent"].clone()).collect()
+}
+
+#[tokio::test]
+async fn events_without_room_in_the_body_are_withheld() {
+    let receiver = Receiver::answering(200).await;
+    // Each quote takes two bytes as JSON.
+    let event = EventBuilder::new("1", "/shop", "paid").text("note", &"\"".repeat(15_000)).delivery();
+    let outcomes =
+        open(&format!("http://{}", receiver.address()), 30_000).attempt(vec![event; 20], &always).await;
+    assert_eq!(outcomes, [vec![Outcome::Delivered; 15], vec![Outcome::Withheld; 5]].concat());
+    assert_eq!(events(&receiver.last_request()).len(), 15);
+}
