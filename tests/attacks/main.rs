@@ -41,12 +41,14 @@ const SETTINGS: [(&str, &str); 3] = [
 /// The usual limit of a process.
 const OPEN_FILES: u32 = 1024;
 /// Settings that need no more.
-const FEW_FILES: [(&str, &str); 5] = [
+const FEW_FILES: [(&str, &str); 7] = [
     ("FANFARE_LISTEN__CONNECTIONS_MAX", "128"),
     ("FANFARE_SINKS__CONNECTIONS_MAX", "512"),
     ("FANFARE_STORAGE__SEGMENT_BYTES", "64MiB"),
     ("FANFARE_STORAGE__RETENTION_BYTES", "1GiB"),
     ("FANFARE_STORAGE__DEAD_LETTER_RETENTION_BYTES", "1GiB"),
+    ("FANFARE_ACTIVITY__ATTEMPT_RETENTION_BYTES", "64MiB"),
+    ("FANFARE_ACTIVITY__RETENTION_BYTES", "64MiB"),
 ];
 /// About the sum of the limits that the README lists.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;

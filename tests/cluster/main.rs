@@ -209,7 +209,7 @@ async fn check_replaced(client: &Client, directory: &Path) -> anyhow::Result<()>
         ensure!(directory.join("quarantine").exists(), "the damaged files are kept");
         let status = client.cluster().await?;
         let replicas: Vec<_> = status.partitions.iter().flat_map(|partition| &partition.replicas).collect();
-        ensure!(status.partitions.len() == 5 && replicas.len() == 15, "{status:?}");
+        ensure!(status.partitions.len() == 8 && replicas.len() == 24, "{status:?}");
         ensure!(replicas.iter().all(|replica| replica.state() == ReplicaState::Voter), "{status:?}");
         Ok(())
     })

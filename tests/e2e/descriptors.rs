@@ -11,7 +11,7 @@ use fanfare_tests::{
 use tokio::net::TcpListener;
 
 const DEADLINE: Duration = Duration::from_secs(30);
-const OPEN_FILES: u32 = 320;
+const OPEN_FILES: u32 = 350;
 const HANGING_SINKS: usize = 60;
 const SINK_EVENTS: usize = 10;
 
@@ -43,6 +43,8 @@ async fn sinks_that_hang_take_no_descriptor_of_the_log() -> anyhow::Result<()> {
         ("FANFARE_STORAGE__SEGMENT_BYTES", "64MiB"),
         ("FANFARE_STORAGE__RETENTION_BYTES", "128MiB"),
         ("FANFARE_STORAGE__DEAD_LETTER_RETENTION_BYTES", "1GiB"),
+        ("FANFARE_ACTIVITY__ATTEMPT_RETENTION_BYTES", "64MiB"),
+        ("FANFARE_ACTIVITY__RETENTION_BYTES", "64MiB"),
     ];
     let mut node = Node::start_with_open_files(OPEN_FILES, &settings).await?;
     let client = Client::connect(node.address().expect("running"), &node.key()?).await?;

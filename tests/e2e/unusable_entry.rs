@@ -54,6 +54,8 @@ async fn an_entry_of_a_newer_program_fails_its_partition_at_every_start_and_no_o
         ("FANFARE_STORAGE__SEGMENT_BYTES", "1MiB"),
         ("FANFARE_STORAGE__RETENTION_BYTES", "128MiB"),
         ("FANFARE_STORAGE__DEAD_LETTER_RETENTION_BYTES", "1GiB"),
+        ("FANFARE_ACTIVITY__ATTEMPT_RETENTION_BYTES", "64MiB"),
+        ("FANFARE_ACTIVITY__RETENTION_BYTES", "64MiB"),
     ])
     .await?;
     let (key, data_dir) = (node.key()?, node.directory().to_owned());

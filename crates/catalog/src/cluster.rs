@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use fanfare_model::{AccountId, BrokerId, PartitionId, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The format version of a new cluster, and the newest that this program reads and writes.
-const FORMAT_VERSION: u32 = 1;
+/// The newest format version that this program reads and writes. Version 2 added the delivery, error and audit logs.
+pub const FORMAT_VERSION: u32 = 2;
 
 /// Brokers, replicas and settings at one revision.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -174,7 +174,8 @@ impl ClusterView {
 impl Default for ClusterView {
     fn default() -> Self {
         Self {
-            format_version: FORMAT_VERSION,
+            // Every log begins with this state, also one that an older program wrote.
+            format_version: 1,
             limits: AccountLimits::default(),
             own_limits: BTreeMap::new(),
             brokers: BTreeMap::new(),

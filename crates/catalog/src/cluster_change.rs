@@ -18,6 +18,8 @@ pub enum ClusterChange {
     PreferLeader { partition: PartitionId, broker: BrokerId },
     /// The account has these limits of its own, and no others. What it has above them stays.
     OwnLimits { account: AccountId, limits: OwnLimits },
+    /// Every member reads this format version, so all may write it. A lower one changes nothing.
+    Upgrade { format_version: u32 },
 }
 
 impl ClusterChange {
@@ -25,6 +27,9 @@ impl ClusterChange {
     pub(crate) fn made_in(self, cluster: &ClusterView) -> Result<ClusterView, ChangeError> {
         let mut changed = cluster.clone();
         match self {
+            Self::Upgrade { format_version } => {
+                changed.format_version = format_version.max(cluster.format_version)
+            }
             Self::Drain { broker } => {
                 check_broker(cluster, broker)?;
                 changed.drained.insert(broker);

@@ -212,6 +212,7 @@ impl Change {
             }
             Self::SetLimits(limits) => limits.has_rates(),
             Self::Cluster(ClusterChange::OwnLimits { limits, .. }) if limits.has_rates() => true,
+            Self::Cluster(ClusterChange::Upgrade { .. }) => true,
             Self::Cluster(_) => return CLUSTER_CHANGES,
             _ => false,
         };

@@ -35,7 +35,7 @@ mod view_store;
 pub use account::{Account, Shard};
 pub use api_key::{ApiKey, Role};
 pub use catalog::{Catalog, CatalogOptions};
-pub use cluster::{AccountLimits, Broker, ClusterView, OwnLimits, PlacedReplica};
+pub use cluster::{AccountLimits, Broker, ClusterView, FORMAT_VERSION, OwnLimits, PlacedReplica};
 pub use cluster_change::ClusterChange;
 pub use encryption::{DecryptionError, EncryptionKeys, EncryptionKeysError};
 pub use error::{ChangeError, ObjectKind, OpenError};

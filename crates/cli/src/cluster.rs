@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use fanfare_proto::v1::{
     ClusterNode, DrainNodeRequest, GetClusterRequest, GetClusterResponse, NodeState, ReplaceNodeRequest,
-    TransferLeadershipRequest, UndrainNodeRequest,
+    TransferLeadershipRequest, UndrainNodeRequest, UpgradeClusterRequest,
 };
 use tokio::time::{Instant, sleep};
 
@@ -20,6 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
     /// Show every node: whether it is there, what it leads, and whether its copies are whole
+    #[command(visible_alias = "members")]
     Status {
         /// Show every partition instead: which node leads it, and which have copies
         #[arg(long)]
@@ -50,6 +51,8 @@ pub enum ClusterCommand {
         #[arg(long, value_name = "NODE")]
         to: String,
     },
+    /// Turn on what a new version brings, when every node runs that version; there is no way back
+    Upgrade,
     /// Let an empty node take the place of one whose data is lost, and wait until it has a copy of everything
     #[command(
         after_help = "Start the new node with an empty data directory and the lost one's settings, before or after \
@@ -75,6 +78,7 @@ pub(crate) async fn run(command: ClusterCommand, session: &Session) -> Result<()
             session.output.list(&cluster.partitions.iter().map(PartitionLine).collect::<Vec<_>>())
         }
         ClusterCommand::Drain { node, no_wait } => drain(&node, !no_wait, session).await,
+        ClusterCommand::Upgrade => upgrade(session).await,
         ClusterCommand::Undrain { node } => undrain(&node, session).await,
         ClusterCommand::TransferLeader { partition, to } => transfer_leader(partition, &to, session).await,
         ClusterCommand::Replace { node, address, no_wait } => {
@@ -154,6 +158,16 @@ async fn transfer_leader(partition: String, to: &str, session: &Session) -> Resu
         .call(&attempted, async |client| client.cluster().transfer_leadership(client.request(request)).await)
         .await?;
     ended(session, fields, &told)
+}
+
+async fn upgrade(session: &Session) -> Result<(), Failure> {
+    let upgraded = session
+        .call("upgrade the cluster", async |client| {
+            client.cluster().upgrade_cluster(client.request(UpgradeClusterRequest {})).await
+        })
+        .await?;
+    let told = format!("the cluster is at format version {}", upgraded.format_version);
+    ended(session, OutputFields::new().with("formatVersion", &upgraded.format_version), &told)
 }
 
 /// The end of a command: in words for people, as `fields` for programs.

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use fanfare_catalog::{Broker, Catalog, ChangeError, ClusterChange, ClusterView, ObjectKind, PlacedReplica};
+use fanfare_catalog::{
+    Broker, Catalog, ChangeError, ClusterChange, ClusterView, FORMAT_VERSION, ObjectKind, PlacedReplica,
+};
 use fanfare_model::{BrokerId, PartitionId, ReplicaId};
 use fanfare_partition::{GroupMembership, LeadershipError, Partition, Role};
 use futures_util::future::join_all;
@@ -185,6 +187,15 @@ impl ClusterControl {
         self.catalog.change_cluster(ClusterChange::Undrain { broker: node }).await?;
         tracing::info!(%node, "a node is no longer drained: it may lead");
         Ok(())
+    }
+
+    /// Raises the cluster to this program's format version, and answers that. A node with an older program cannot go on.
+    ///
+    /// # Errors
+    /// If the catalog does not take the change.
+    pub async fn upgrade(&self) -> Result<u32, ChangeError> {
+        self.catalog.change_cluster(ClusterChange::Upgrade { format_version: FORMAT_VERSION }).await?;
+        Ok(FORMAT_VERSION)
     }
 
     /// Lets `node` lead the partition of this name, now and whenever it can. Returns when it does, after a few seconds at

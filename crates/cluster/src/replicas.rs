@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use fanfare_catalog::{AccountLimits, Broker, Catalog, ChangeError, ClusterView, PlacedReplica, View};
+use fanfare_catalog::{
+    AccountLimits, Broker, Catalog, ChangeError, ClusterChange, ClusterView, PlacedReplica, View,
+};
 use fanfare_model::{PartitionId, ReplicaId, Stream};
 use fanfare_partition::{
     AppendRate, AppendRates, Budgets, DiskCondition, Member, Partition, PartitionOptions, PartitionReplica,
@@ -72,13 +74,16 @@ impl Replicas {
         let budgets = parts.budgets.with_append_rates(append_rates(parts.catalog.watch()));
         let parts = ReplicasParts { budgets, ..parts };
         let mut catalog = parts.catalog.watch();
-        place_missing(&parts, &mut catalog).await?;
+        let enough = catalog.wait_for(|view| view.cluster.brokers.len() >= parts.replication).await;
+        drop(enough.map_err(|_| OpenError::Place(ChangeError::Unavailable))?);
+        upgrade_if_safe(&parts).await.map_err(OpenError::Place)?;
+        let placed_at = place_missing(&parts).await.map_err(OpenError::Place)?;
         let view = catalog.borrow_and_update().clone();
         let here = parts.placed_here(&view.cluster);
         let opened = try_join_all(here.into_iter().map(|placed| parts.open_replica(placed))).await?;
         let open = opened.into_iter().map(|replica| (replica.partition.id(), replica)).collect();
         let forwarder = parts.forwarder.clone();
-        let keeper = Keeper { parts, open, locations: watch::Sender::new(Arc::default()) };
+        let keeper = Keeper { parts, open, placed_at, locations: watch::Sender::new(Arc::default()) };
         keeper.publish(&view.cluster);
         let directory = Directory::new(keeper.locations.subscribe(), forwarder);
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
@@ -192,19 +197,27 @@ fn members(cluster: &ClusterView, placed: &[PlacedReplica]) -> Vec<Member> {
     placed.iter().filter_map(member).collect()
 }
 
-/// Several nodes may do this at once: a replica that another has placed stays as it is.
-async fn place_missing(
-    parts: &ReplicasParts,
-    catalog: &mut watch::Receiver<Arc<View>>,
-) -> Result<(), OpenError> {
-    let enough = catalog.wait_for(|view| view.cluster.brokers.len() >= parts.replication).await;
-    drop(enough.map_err(|_| OpenError::Place(ChangeError::Unavailable))?);
-    let streams: Vec<_> = parts.streams.iter().map(|stream| (stream.stream, stream.partitions)).collect();
-    let missing = placement::missing(&parts.catalog.view().cluster, &streams, parts.replication);
-    for (broker, partitions) in missing {
-        parts.catalog.assign_replicas(broker, partitions).await.map_err(OpenError::Place)?;
+/// Takes the format that the streams need where no older program can be a member: alone, and at the founding.
+async fn upgrade_if_safe(parts: &ReplicasParts) -> Result<(), ChangeError> {
+    let cluster = parts.catalog.view().cluster.clone();
+    let format_version = parts.streams.iter().map(|stream| stream.stream.format_version()).max().unwrap_or(0);
+    if format_version > cluster.format_version && (parts.replication == 1 || cluster.replicas.is_empty()) {
+        parts.catalog.change_cluster(ClusterChange::Upgrade { format_version }).await?;
     }
     Ok(())
+}
+
+/// Places the streams of the cluster's format version, and answers that version. Several nodes may do this at once: a replica
+/// that another has placed stays as it is.
+async fn place_missing(parts: &ReplicasParts) -> Result<u32, ChangeError> {
+    let cluster = parts.catalog.view().cluster.clone();
+    let known =
+        parts.streams.iter().filter(|stream| stream.stream.format_version() <= cluster.format_version);
+    let streams: Vec<_> = known.map(|stream| (stream.stream, stream.partitions)).collect();
+    for (broker, partitions) in placement::missing(&cluster, &streams, parts.replication) {
+        parts.catalog.assign_replicas(broker, partitions).await?;
+    }
+    Ok(cluster.format_version)
 }
 
 impl PlacedHere {
@@ -217,6 +230,8 @@ impl PlacedHere {
 struct Keeper {
     parts: ReplicasParts,
     open: BTreeMap<PartitionId, OpenReplica>,
+    /// The format version whose streams are placed.
+    placed_at: u32,
     locations: watch::Sender<Arc<Locations>>,
 }
 
@@ -224,6 +239,12 @@ impl Keeper {
     async fn run(mut self, mut catalog: watch::Receiver<Arc<View>>, stop: CancellationToken) {
         loop {
             let view = catalog.borrow_and_update().clone();
+            if view.cluster.format_version > self.placed_at {
+                match place_missing(&self.parts).await {
+                    Ok(version) => self.placed_at = version,
+                    Err(error) => tracing::warn!(%error, "failed to place new streams; trying again"),
+                }
+            }
             self.follow(&view.cluster).await;
             let is_whole = self.replace_damaged().await;
             let is_settled = self.change_members(&view.cluster).await && is_whole;

@@ -158,6 +158,7 @@ const METHODS: &[(&str, Access)] = &[
     ("/fanfare.v1.ClusterService/DrainNode", Requires(ChangeCluster)),
     ("/fanfare.v1.ClusterService/UndrainNode", Requires(ChangeCluster)),
     ("/fanfare.v1.ClusterService/TransferLeadership", Requires(ChangeCluster)),
+    ("/fanfare.v1.ClusterService/UpgradeCluster", Requires(ChangeCluster)),
     ("/grpc.health.v1.Health/Check", Anybody),
     ("/grpc.health.v1.Health/Watch", Anybody),
     ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Anybody),

@@ -12,16 +12,25 @@ pub enum Stream {
     Events,
     /// Copies of events that a subscription could not deliver.
     DeadLetters,
+    /// The delivery log: tries to deliver an event.
+    Attempts,
+    /// The error log of each account.
+    Errors,
+    /// The audit log: changes of the catalog, and who made them.
+    Audit,
 }
 
 impl Stream {
-    pub const ALL: [Self; 2] = [Self::Events, Self::DeadLetters];
+    pub const ALL: [Self; 5] = [Self::Events, Self::DeadLetters, Self::Attempts, Self::Errors, Self::Audit];
 
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Events => "events",
             Self::DeadLetters => "dead-letters",
+            Self::Attempts => "attempts",
+            Self::Errors => "errors",
+            Self::Audit => "audit",
         }
     }
 
@@ -31,6 +40,18 @@ impl Stream {
         match self {
             Self::Events => 1,
             Self::DeadLetters => 2,
+            Self::Attempts => 3,
+            Self::Errors => 4,
+            Self::Audit => 5,
+        }
+    }
+
+    /// The first format version of a cluster in which every node knows the stream.
+    #[must_use]
+    pub fn format_version(self) -> u32 {
+        match self {
+            Self::Events | Self::DeadLetters => 1,
+            Self::Attempts | Self::Errors | Self::Audit => 2,
         }
     }
 }

@@ -3,6 +3,7 @@
 //! Owns names, defaults and checks. Every key stands with its default, unit and effect in
 //! `deploy/config.example.toml`; a test holds the two equal.
 
+mod activity;
 mod cluster;
 mod load;
 mod optional_address;
@@ -21,6 +22,7 @@ use fanfare_sinks::{ConnectionLimits, EgressPolicy};
 use fanfare_tls::CertificateFiles;
 use serde::{Deserialize, Serialize};
 
+use activity::ActivityConfig;
 pub(crate) use cluster::{ClusterConfig, PeerTlsMode};
 pub(crate) use load::{ConfigError, load};
 pub(crate) use optional_address::OptionalAddress;
@@ -38,6 +40,7 @@ pub(crate) struct Config {
     pub(crate) publish: PublishConfig,
     pub(crate) delivery: DeliveryConfig,
     pub(crate) sinks: SinksConfig,
+    pub(crate) activity: ActivityConfig,
     pub(crate) limits: LimitsConfig,
     pub(crate) telemetry: TelemetryConfig,
 }
@@ -161,7 +164,7 @@ impl Default for StorageConfig {
             queue_bytes_max: ByteSize::mib(64),
             index_draft_bytes: ByteSize::mib(64),
             page_cache_bytes: ByteSize::mib(256),
-            read_cache_bytes: ByteSize::mib(52),
+            read_cache_bytes: ByteSize::mib(64),
             checkpoint_interval: Span::seconds(5),
         }
     }
@@ -195,9 +198,9 @@ impl Default for PublishConfig {
         Self {
             partitions: 12,
             dedup_window: Span::seconds(600),
-            dedup_bytes: ByteSize::mib(104),
+            dedup_bytes: ByteSize::mib(128),
             entry_bytes_max: ByteSize::mib(1),
-            queue_bytes_max: ByteSize::mib(208),
+            queue_bytes_max: ByteSize::mib(256),
             inflight_bytes_max: ByteSize::mib(64),
             stream_window_events: 4096,
             stream_window_bytes: ByteSize::mib(4),

@@ -188,6 +188,8 @@ fn config(command: &DevCommand, data_dir: &Path) -> Config {
     config.listen.grpc = SocketAddr::from(([127, 0, 0, 1], command.port));
     config.storage.segment_bytes = ByteSize::mib(16);
     config.storage.retention_bytes = ByteSize(1 << 30);
+    config.activity.attempt_retention_bytes = ByteSize::mib(256);
+    config.activity.retention_bytes = ByteSize::mib(256);
     config.storage.pool_segments_max = 4;
     let log = format!("warn,{},fanfare::shutdown=info", fanfare_raft::LOG_FILTER);
     config.telemetry = TelemetryConfig { log, log_format: LogFormat::Text };

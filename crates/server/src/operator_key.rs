@@ -197,6 +197,8 @@ mod tests {
         config.storage.segment_bytes = ByteSize::mib(1);
         config.storage.retention_bytes = ByteSize::mib(64);
         config.storage.dead_letter_retention_bytes = ByteSize(1 << 30);
+        config.activity.attempt_retention_bytes = ByteSize::mib(256);
+        config.activity.retention_bytes = ByteSize::mib(256);
         config.storage.pool_segments_max = 1;
         config.publish.partitions = 1;
         let node = Node::start(config, EgressPolicy::default()).await.unwrap();

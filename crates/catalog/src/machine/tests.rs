@@ -79,7 +79,7 @@ fn entries_that_this_program_does_not_know_are_errors_and_change_nothing() {
 #[test]
 fn a_state_of_a_cluster_above_this_program_is_refused() {
     let mut raised = history()[3].clone();
-    Arc::make_mut(&mut Arc::make_mut(&mut raised.view).cluster).format_version += 1;
+    Arc::make_mut(&mut Arc::make_mut(&mut raised.view).cluster).format_version = crate::FORMAT_VERSION + 1;
     let (mut machine, _shown) = begin(&State::default());
     let refused = machine.restore(&raised.encode());
     assert!(matches!(refused, Err(MachineError::Newer { .. })), "{refused:?}");

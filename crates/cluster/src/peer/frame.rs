@@ -128,7 +128,7 @@ mod tests {
     async fn impossible_lengths_and_kinds_are_refused() {
         let mut wire = Vec::new();
         write(&mut wire, &message(GroupId::Catalog, MessageKind::Request, &[])).await.unwrap();
-        for (at, byte) in [(0, 5), (3, 255), (4, 3), (5, 1), (23, 3)] {
+        for (at, byte) in [(0, 5), (3, 255), (4, 200), (5, 1), (23, 3)] {
             let mut wire = wire.clone();
             wire[at] = byte;
             assert!(read(&mut &wire[..]).await.is_err(), "byte {at}");

@@ -61,6 +61,14 @@ impl v1::cluster_service_server::ClusterService for ClusterNodes {
         Ok(Response::new(v1::UndrainNodeResponse {}))
     }
 
+    async fn upgrade_cluster(
+        &self,
+        _request: Request<v1::UpgradeClusterRequest>,
+    ) -> Result<Response<v1::UpgradeClusterResponse>, Status> {
+        let format_version = self.0.upgrade().await.map_err(Problem::from)?;
+        Ok(Response::new(v1::UpgradeClusterResponse { format_version }))
+    }
+
     async fn transfer_leadership(
         &self,
         request: Request<v1::TransferLeadershipRequest>,

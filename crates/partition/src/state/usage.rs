@@ -19,7 +19,8 @@ use crate::{
 fn bucket_bytes(stream: Stream) -> u64 {
     match stream {
         Stream::Events => 64 << 20,
-        Stream::DeadLetters => 16 << 20,
+        Stream::DeadLetters | Stream::Attempts => 16 << 20,
+        Stream::Errors | Stream::Audit => 1 << 20,
     }
 }
 

@@ -157,6 +157,13 @@ fn check(config: &Config) -> Result<(), ConfigError> {
         );
     }
     check_delivery(config)?;
+    if config.activity.retention_bytes.0 < 32 << 20 {
+        return refuse(
+            "activity.retention_bytes",
+            config.activity.retention_bytes.to_string(),
+            "must be at least 32MiB",
+        );
+    }
     if config.sinks.connections_max < 2 {
         let value = config.sinks.connections_max.to_string();
         return refuse("sinks.connections_max", value, "must be at least 2: one account has at most a half");

@@ -45,7 +45,7 @@ impl Config {
     }
 
     /// Upper bounds of the bytes that the streams retain.
-    pub(crate) fn retained_bytes(&self) -> [RetentionBound; 2] {
+    pub(crate) fn retained_bytes(&self) -> [RetentionBound; Stream::ALL.len()] {
         self.rows().map(|row| RetentionBound {
             partitions: row.partitions,
             partition_bytes: match row.quota {
@@ -56,8 +56,19 @@ impl Config {
         })
     }
 
-    fn rows(&self) -> [StreamRow; 2] {
+    fn rows(&self) -> [StreamRow; Stream::ALL.len()] {
         let (storage, limits) = (&self.storage, &self.limits);
+        let activity = &self.activity;
+        let kept_whole = |stream| StreamRow {
+            stream,
+            partitions: 1,
+            retention_ms: activity.retention.as_millis(),
+            retention_bytes: u64::MAX,
+            quota: Some(Quota::Limit {
+                account_bytes_max: activity.retention_bytes.0 / 16,
+                stream_bytes_max: activity.retention_bytes.0,
+            }),
+        };
         [
             StreamRow {
                 stream: Stream::Events,
@@ -79,6 +90,15 @@ impl Config {
                     stream_bytes_max: storage.dead_letter_retention_bytes.0,
                 }),
             },
+            StreamRow {
+                stream: Stream::Attempts,
+                partitions: 1,
+                retention_ms: activity.attempt_retention.as_millis(),
+                retention_bytes: activity.attempt_retention_bytes.0,
+                quota: None,
+            },
+            kept_whole(Stream::Errors),
+            kept_whole(Stream::Audit),
         ]
     }
 

@@ -22,6 +22,8 @@ async fn start(folder: &Path, certified_by: Option<&Authority>) -> Node {
     config.node.data_dir = folder.join("data");
     config.listen.grpc = ([127, 0, 0, 1], 0).into();
     config.storage.segment_bytes = ByteSize::mib(4);
+    config.activity.attempt_retention_bytes = ByteSize::mib(256);
+    config.activity.retention_bytes = ByteSize::mib(256);
     config.storage.pool_segments_max = 1;
     config.publish.partitions = 1;
     if let Some(authority) = certified_by {

@@ -57,6 +57,8 @@ async fn start(data_dir: &Path) -> Node {
     config.storage.segment_bytes = ByteSize::mib(1);
     config.storage.retention_bytes = ByteSize::mib(64);
     config.storage.dead_letter_retention_bytes = ByteSize(1 << 30);
+    config.activity.attempt_retention_bytes = ByteSize::mib(256);
+    config.activity.retention_bytes = ByteSize::mib(256);
     config.storage.pool_segments_max = 1;
     config.publish.partitions = 1;
     let egress = EgressPolicy { allow_http: true, allow_loopback: true, ..EgressPolicy::default() };

@@ -73,6 +73,7 @@ const MATRIX: &str = "
     ClusterService/DrainNode                    o - - -
     ClusterService/UndrainNode                  o - - -
     ClusterService/TransferLeadership           o - - -
+    ClusterService/UpgradeCluster               o - - -
 ";
 
 /// Objects that the requests of one role name.
