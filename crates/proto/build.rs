@@ -14,6 +14,7 @@ const FILES: &[&str] = &[
     "fanfare/v1/sink.proto",
     "fanfare/v1/subscription.proto",
     "fanfare/v1/dead_letter.proto",
+    "fanfare/v1/activity.proto",
     "fanfare/v1/cluster.proto",
 ];
 

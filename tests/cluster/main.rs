@@ -1,5 +1,6 @@
 //! Three real processes that are one cluster: any of them takes any call, and any of them may be killed.
 
+mod activity;
 mod poison;
 
 use std::{env, fs, path::Path, time::Duration};

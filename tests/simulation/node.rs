@@ -118,6 +118,7 @@ impl SimulatedNode {
                 directory: directory.clone(),
                 sinks: sinks.clone(),
                 environment: environment.clone(),
+                recorder: Default::default(),
             },
             delivery_options(world.advance_interval_ms),
         );

@@ -26,8 +26,9 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("cluster", &["partition", "catalog", "raft", "log"]),
     ("ingest", &["catalog", "cluster", "partition"]),
     ("sinks", &[]),
-    ("delivery", &["cluster", "partition", "catalog", "sinks"]),
-    ("control", &["catalog", "sinks", "delivery", "cluster"]),
+    ("activity", &["cluster", "partition", "catalog", "sinks", "proto"]),
+    ("delivery", &["activity", "cluster", "partition", "catalog", "sinks"]),
+    ("control", &["activity", "catalog", "sinks", "delivery", "cluster"]),
     ("edge", &["control", "ingest", "proto"]),
     ("client", &["proto"]),
     ("testkit", &["client", "proto"]),
@@ -35,6 +36,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "server",
         &[
+            "activity",
             "edge",
             "ingest",
             "cluster",

@@ -9,7 +9,7 @@ use std::{
 
 use fanfare_environment::Environment;
 use fanfare_log::RollPolicy;
-use fanfare_model::{BrokerId, Timestamp};
+use fanfare_model::{BrokerId, Stream, Timestamp};
 use fanfare_raft::{
     FormatVersion, Group, GroupId, GroupMembership, GroupOptions, Host, LeadershipError, Member, ReplicaId,
     Role,
@@ -18,7 +18,7 @@ use tokio::{sync::watch, time};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    ChangeError, EncryptionKeys, OpenError, RequestId, Tenant, View, ViewStart, ViewStorage,
+    Actor, ChangeError, EncryptionKeys, OpenError, RequestId, Tenant, View, ViewStart, ViewStorage,
     change_proposer::{ChangeProposer, RETRY},
     command::{Change, Command, Conditions},
     key,
@@ -90,6 +90,8 @@ pub struct Catalog {
     shared: Arc<Shared>,
     /// Conditions of the changes that this handle makes.
     conditions: Option<Conditions>,
+    /// Their caller; none of the node's own changes.
+    actor: Option<Actor>,
 }
 
 struct Shared {
@@ -170,6 +172,7 @@ impl Catalog {
                 stop,
             }),
             conditions: None,
+            actor: None,
         };
         let broker = catalog.register(identity).await.map_err(OpenError::Join)?;
         catalog.shared.broker.get_or_init(|| broker);
@@ -228,12 +231,18 @@ impl Catalog {
         self.with_conditions(tenant, |conditions| conditions.expected_revision = Some(revision))
     }
 
+    /// A handle whose changes are in the audit log under the key of `tenant`, like every change that names a tenant.
+    #[must_use]
+    pub fn by(&self, tenant: Tenant) -> Self {
+        Self { actor: Some(Actor { account: tenant.account(), key: tenant.key() }), ..self.clone() }
+    }
+
     fn with_conditions(&self, tenant: Tenant, set: impl FnOnce(&mut Conditions)) -> Self {
         let account = tenant.account();
         let none = Conditions { account, expected_revision: None, request: None };
         let mut conditions = self.conditions.clone().unwrap_or(none);
         set(&mut conditions);
-        Self { shared: self.shared.clone(), conditions: Some(conditions) }
+        Self { conditions: Some(conditions), ..self.clone() }
     }
 
     /// True if this handle's request was carried out before, so that its conditions are not to be looked at again.
@@ -319,7 +328,9 @@ impl Catalog {
 
     /// Makes one change. Answers when the change is applied and `view` shows it.
     async fn change(&self, change: Change) -> Result<Changed, ChangeError> {
-        let command = Command::new(self.now(), change).under(self.conditions.clone());
+        let actor =
+            self.actor.filter(|_| self.view().cluster.format_version >= Stream::Audit.format_version());
+        let command = Command::new(self.now(), change).under(self.conditions.clone()).by(actor);
         self.shared.changes.make(&command).await
     }
 }

@@ -3,13 +3,15 @@
 //! A command carries all that applying it needs, so that every replica and every replay comes to the same state:
 //! the time and fresh identifiers.
 
+use std::collections::BTreeMap;
+
 use fanfare_model::{
     AccountId, BrokerId, KeyId, PartitionId, ReplicaId, Secret, SinkId, StartAt, SubscriptionId, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AccountLimits, ClusterChange, NewEventType, NewSink, NewSubscription, RequestId, Role,
+    AccountLimits, Actor, ClusterChange, NewEventType, NewSink, NewSubscription, RequestId, Role,
     api_key::{keyed_hash, role_before_roles},
     json_schema::Compatibility,
 };
@@ -24,7 +26,7 @@ const VERSION_BEFORE: u32 = 6;
 /// The oldest version that this program reads. Version 4 added the delivery settings of sinks, version 5 conditions and
 /// the secret before a rotation, version 6 certificates of sinks, and the roles and ends of keys, version 7 changes of
 /// the cluster by operators, version 8 subaccounts, the end of accounts, keys that sign webhooks, promises of schemas,
-/// wildcards, rates of publishing, and subscriptions that begin anew.
+/// wildcards, rates of publishing, subscriptions that begin anew, system types, more settings and kinds of sinks, and audit records.
 const OLDEST: u32 = 3;
 /// Earlier commands carry the bare hash of a key's secret.
 const KEYED_HASHES_SINCE: u32 = 6;
@@ -41,6 +43,9 @@ pub(crate) struct Command {
     /// Conditions of the caller; none in commands of the node itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) conditions: Option<Conditions>,
+    /// The caller, of a change that is audited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) actor: Option<Actor>,
 }
 
 /// Conditions under which a caller's change is made.
@@ -192,6 +197,8 @@ pub(crate) enum Change {
     /// For every account without its own.
     SetLimits(AccountLimits),
     Cluster(ClusterChange),
+    /// The audit records of each account up to this number are in the audit log.
+    AuditWritten(BTreeMap<AccountId, u64>),
 }
 
 impl Change {
@@ -199,7 +206,7 @@ impl Change {
         let signs = |key: &KeyRecord| key.signing_secret.is_some();
         let is_new = match self {
             Self::CreateAccount(account) => account.parent.is_some(),
-            Self::DeleteAccount { .. } | Self::SeekSubscription { .. } => true,
+            Self::DeleteAccount { .. } | Self::SeekSubscription { .. } | Self::AuditWritten(_) => true,
             Self::CreateSchema { compatibility, .. } | Self::UpdateSchema { compatibility, .. } => {
                 !compatibility.is_default()
             }
@@ -282,12 +289,16 @@ pub(crate) enum CommandError {
 
 impl Command {
     pub(crate) fn new(time: Timestamp, change: Change) -> Self {
-        Self { version: change.version(), time, change, conditions: None }
+        Self { version: change.version(), time, change, conditions: None, actor: None }
     }
 
     /// The command under the conditions of its caller.
     pub(crate) fn under(self, conditions: Option<Conditions>) -> Self {
         Self { conditions, ..self }
+    }
+
+    pub(crate) fn by(self, actor: Option<Actor>) -> Self {
+        Self { actor, version: if actor.is_some() { VERSION } else { self.version }, ..self }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

@@ -12,6 +12,7 @@ mod view;
 
 mod account;
 mod api_key;
+mod audit;
 mod cluster;
 mod cluster_change;
 mod event_type;
@@ -34,6 +35,7 @@ mod view_store;
 
 pub use account::{Account, Shard};
 pub use api_key::{ApiKey, Role};
+pub use audit::{Actor, AuditRecord};
 pub use catalog::{Catalog, CatalogOptions};
 pub use cluster::{AccountLimits, Broker, ClusterView, FORMAT_VERSION, OwnLimits, PlacedReplica};
 pub use cluster_change::ClusterChange;

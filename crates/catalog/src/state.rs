@@ -3,6 +3,7 @@
 
 mod accounts;
 mod api_keys;
+mod audit;
 mod brokers;
 mod changed;
 mod document;
@@ -72,16 +73,20 @@ impl State {
 
     /// The reply that `command` would get now. Changes nothing.
     pub(crate) fn dry_run(&self, command: &Command) -> Reply {
-        self.clone().change(self.applied_index() + 1, command.clone())
+        self.clone().change(self.applied_index() + 1, command.clone().by(None))
     }
 
     /// `index` is the command's place in the log.
     fn change(&mut self, index: u64, command: Command) -> Reply {
         self.time = self.time.max(command.time);
+        let audited = command.actor.map(|actor| (actor, self.view.clone()));
         // A copy is made only while somebody holds the view; a change that is refused has touched nothing.
         let (now, view) = (self.time, Arc::make_mut(&mut self.view));
         let mut draft = Draft { now, index, view, changed: false, expected_revision: None };
         let object = draft.conditional_change(command.change, command.conditions)?;
+        if let Some((actor, before)) = audited {
+            audit::record(&mut draft, &before, actor);
+        }
         if draft.changed {
             draft.view.revision += 1;
         }
@@ -181,6 +186,7 @@ impl Draft<'_> {
             Change::JoinBroker { broker, incarnation } => self.join_broker(broker, incarnation),
             Change::AssignReplicas { broker, partitions } => self.assign_replicas(broker, partitions),
             Change::RemoveReplicas { broker, partitions } => self.remove_replicas(broker, partitions),
+            Change::AuditWritten(written) => Ok(audit::forget(self, written)),
             Change::SetLimits(limits) => self.set_limits(limits),
             Change::Cluster(change) => self.change_cluster(change),
         }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use fanfare_model::{AccountId, KeyId, Sink, SinkId, Subscription, SubscriptionId};
 use serde::{Deserialize, Serialize};
 
-use crate::{Account, ApiKey, ClusterView, EventType, RequestRecord, Schema};
+use crate::{Account, ApiKey, AuditRecord, ClusterView, EventType, RequestRecord, Schema};
 
 /// One account and its objects: immutable, shared.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -19,6 +19,9 @@ pub struct AccountView {
     /// Carried-out requests by the ids that their callers chose.
     #[serde(default)]
     pub requests: BTreeMap<String, Arc<RequestRecord>>,
+    /// Records that are not known to be in the audit log, by their numbers.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub audit: BTreeMap<u64, Arc<AuditRecord>>,
     /// The same in every account. Its own types and schemas go before those of the same name.
     #[serde(skip)]
     pub system: Arc<SystemTypes>,
@@ -56,6 +59,7 @@ impl AccountView {
             subscriptions: BTreeMap::new(),
             keys: BTreeMap::new(),
             requests: BTreeMap::new(),
+            audit: BTreeMap::new(),
             system: Arc::default(),
         }
     }

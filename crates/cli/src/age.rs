@@ -40,6 +40,10 @@ pub(crate) fn ago(time: Option<&prost_types::Timestamp>) -> String {
     millis_until(time, Timestamp::now()).map(relative).unwrap_or_default()
 }
 
+pub(crate) fn parse_time(text: &str) -> Result<prost_types::Timestamp, String> {
+    fanfare_client::time::parse(text).map_err(|_| "expected a time such as 2026-01-31T12:00:00Z".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

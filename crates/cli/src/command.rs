@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use crate::{
-    account, bench, cluster, context_command, dead_letter, event, event_type,
+    account, activity, bench, cluster, context_command, dead_letter, event, event_type,
     failure::Failure,
     health, key, listen,
     output::Output,
@@ -60,6 +60,12 @@ pub enum NodeCommand {
     /// Dead letters: events that a subscription could not deliver
     #[command(subcommand, alias = "dlq")]
     Deadletter(dead_letter::DeadLetterCommand),
+    /// The delivery log: tries to deliver events, with the answers of those that failed
+    Attempts(activity::AttemptArguments),
+    /// The error log: failures of deliveries, dead letters, and warnings before events expire
+    Errors(activity::RouteArguments),
+    /// The audit log: who changed what
+    Audit(activity::AuditArguments),
     /// API keys: who may do what in an account
     #[command(subcommand)]
     Key(key::KeyCommand),
@@ -103,6 +109,9 @@ async fn dispatch(command: NodeCommand, session: &Session) -> Result<(), Failure
         NodeCommand::Sink(command) => sink::run(command, session).await,
         NodeCommand::Subscription(command) => subscription::run(command, session).await,
         NodeCommand::Deadletter(command) => dead_letter::run(command, session).await,
+        NodeCommand::Attempts(arguments) => activity::attempts(arguments, session).await,
+        NodeCommand::Errors(arguments) => activity::errors(arguments, session).await,
+        NodeCommand::Audit(arguments) => activity::audit(arguments, session).await,
         NodeCommand::Key(command) => key::run(command, session).await,
         NodeCommand::Cluster(command) => cluster::run(command, session).await,
         NodeCommand::Account(command) => account::run(command, session).await,

@@ -18,6 +18,7 @@ mod listen;
 mod publish;
 
 mod account;
+mod activity;
 mod cluster;
 mod dead_letter;
 mod event;

@@ -16,8 +16,9 @@ use std::time::Duration;
 use fanfare_proto::{
     cloudevents::v1::CloudEvent,
     v1::{
-        self, account_service_client::AccountServiceClient, api_key_service_client::ApiKeyServiceClient,
-        cluster_service_client::ClusterServiceClient, dead_letter_service_client::DeadLetterServiceClient,
+        self, account_service_client::AccountServiceClient, activity_service_client::ActivityServiceClient,
+        api_key_service_client::ApiKeyServiceClient, cluster_service_client::ClusterServiceClient,
+        dead_letter_service_client::DeadLetterServiceClient,
         event_type_service_client::EventTypeServiceClient, publisher_service_client::PublisherServiceClient,
         reader_service_client::ReaderServiceClient, schema_service_client::SchemaServiceClient,
         sink_service_client::SinkServiceClient, subscription_service_client::SubscriptionServiceClient,
@@ -210,6 +211,11 @@ impl Client {
     #[must_use]
     pub fn api_keys(&self) -> ApiKeyServiceClient<Service> {
         ApiKeyServiceClient::new(self.service()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    #[must_use]
+    pub fn activity(&self) -> ActivityServiceClient<Service> {
+        ActivityServiceClient::new(self.service()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     #[must_use]

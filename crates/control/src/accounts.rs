@@ -29,7 +29,7 @@ impl<'a> AccountControl<'a> {
     /// If the tenant has no such account, that one is a subaccount itself, or the catalog refuses the change.
     pub async fn create(&self, name: &str, parent_id: &str) -> Result<Arc<Account>, ControlError> {
         if parent_id.is_empty() && self.tenant.role() == Role::Operator {
-            return Ok(self.control.catalog.create_account(name).await?);
+            return Ok(self.control.catalog.by(self.tenant).create_account(name).await?);
         }
         let parent = if parent_id.is_empty() {
             self.tenant.account()
@@ -37,7 +37,7 @@ impl<'a> AccountControl<'a> {
             let id = parse_id::<AccountId>("account.parent_id", parent_id)?;
             self.control.account_in_reach(self.tenant, id)?
         };
-        Ok(self.control.catalog.create_subaccount(parent, name).await?)
+        Ok(self.control.catalog.by(self.tenant).create_subaccount(parent, name).await?)
     }
 
     /// Deletes an account with all that it owns. Its events stay in the log until they expire, where nobody reaches them.
@@ -50,7 +50,7 @@ impl<'a> AccountControl<'a> {
             let problem = "is the account of the key that asks: use a key of another one";
             return Err(FieldViolation::new("id", problem).into());
         }
-        Ok(self.control.catalog.delete_account(id).await?)
+        Ok(self.control.catalog.by(self.tenant).delete_account(id).await?)
     }
 
     /// # Errors

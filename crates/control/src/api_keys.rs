@@ -52,7 +52,7 @@ impl Control {
         }
         let mut new = NewKey::generate(&**self.environment.random(), role);
         (new.description, new.expires, new.signs_webhooks) = (description, expires, signs_webhooks);
-        let key = self.catalog.create_key(account, &new).await?;
+        let key = self.catalog.by(tenant).create_key(account, &new).await?;
         Ok(answer(key, new))
     }
 
@@ -106,7 +106,7 @@ impl Control {
         (successor.description, successor.expires) = (stored.description.clone(), stored.expires);
         successor.signs_webhooks = stored.signing_secret.is_some();
         let overlap_ends = (overlap_ms > 0).then(|| Timestamp(self.now().0.saturating_add(overlap_ms)));
-        let key = catalog.rotate_key(stored.account, stored.id, &successor, overlap_ends).await?;
+        let key = catalog.by(tenant).rotate_key(stored.account, stored.id, &successor, overlap_ends).await?;
         Ok(answer(key, successor))
     }
 
@@ -124,7 +124,7 @@ impl Control {
         let stored = self.api_key(tenant, id)?;
         check_role(tenant, stored.role)?;
         let catalog = self.catalog_at(tenant, etag, &*stored)?;
-        Ok(catalog.revoke_key(stored.account, stored.id).await?)
+        Ok(catalog.by(tenant).revoke_key(stored.account, stored.id).await?)
     }
 
     fn now(&self) -> Timestamp {

@@ -95,7 +95,7 @@ impl DeadLetterFilterSettings {
     }
 }
 
-fn unreadable(error: DeadLetterError) -> ControlError {
+pub(crate) fn unreadable(error: DeadLetterError) -> ControlError {
     match error {
         DeadLetterError::Route(elsewhere) => elsewhere.into(),
         DeadLetterError::Read(damage) => {

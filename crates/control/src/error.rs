@@ -73,6 +73,8 @@ pub enum Unreadable {
     OutcomesUnknown,
     /// Some dead letters cannot be read.
     DeadLettersUnreadable,
+    /// Some attempts, errors or audit records cannot be read.
+    RecordsUnreadable,
 }
 
 impl FieldViolation {
@@ -89,6 +91,7 @@ impl std::fmt::Display for Unreadable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::OutcomesUnknown => "what became of its events cannot be told",
+            Self::RecordsUnreadable => "some records cannot be read",
             Self::DeadLettersUnreadable => "some dead letters cannot be read",
         })
     }

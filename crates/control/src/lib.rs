@@ -9,6 +9,7 @@ mod authenticator;
 mod control;
 
 mod accounts;
+mod activity;
 mod api_keys;
 mod dead_letters;
 mod deliveries;
@@ -23,9 +24,10 @@ mod etag;
 mod limits;
 mod list;
 
+pub use fanfare_activity::{AttemptOutcome, AttemptRecord, ErrorRecord};
 pub use fanfare_catalog::{
-    Account, AccountLimits, ApiKey, ChangeError, EventType, EventTypeStatus, ObjectKind, OwnLimits,
-    RequestId, Role, Schema, SchemaSettings, SchemaVersion, Tenant,
+    Account, AccountLimits, ApiKey, AuditRecord, ChangeError, EventType, EventTypeStatus, ObjectKind,
+    OwnLimits, RequestId, Role, Schema, SchemaSettings, SchemaVersion, Tenant,
     json_schema::{Compatibility, SchemaProblem, dataschema_uri},
 };
 pub use fanfare_cluster::{
@@ -33,13 +35,14 @@ pub use fanfare_cluster::{
     PartitionStatus, ReplicaState, ReplicaStatus,
 };
 pub use fanfare_delivery::{
-    DeadLetter, DeadLetterFilter, DeadLetterOrder, ReadError, Redrive, RedriveKind, RedriveState, RouteError,
-    State as DeliveryState, SubscriptionStats, Withdrawals,
+    DeadLetter, DeadLetterFilter, DeadLetterOrder, EventStatus, ReadError, Redrive, RedriveKind,
+    RedriveState, RouteError, State as DeliveryState, SubscriptionStats, Withdrawals,
 };
 pub use fanfare_sinks::ConfigError;
 
 pub use self::{
     accounts::AccountControl,
+    activity::{ActivityList, RouteFilter},
     api_keys::{ApiKeySettings, CreatedApiKey},
     authenticator::Authenticator,
     control::Control,

@@ -49,7 +49,7 @@ impl<'a> LimitsControl<'a> {
         id: &str,
         change: impl FnOnce(OwnLimits) -> OwnLimits,
     ) -> Result<LimitsView, ControlError> {
-        let (stored, catalog) = (self.find(id)?, &self.control.catalog);
+        let (stored, catalog) = (self.find(id)?, self.control.catalog.by(self.tenant));
         match self.account(id)? {
             None => {
                 let limits = change(OwnLimits::from(stored.limits));

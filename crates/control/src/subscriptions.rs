@@ -119,7 +119,7 @@ impl Control {
         Ok(self.status_of(subscription))
     }
 
-    fn stored_subscription(
+    pub(crate) fn stored_subscription(
         &self,
         tenant: Tenant,
         id: SubscriptionId,

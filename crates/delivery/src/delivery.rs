@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use fanfare_activity::{ActivityReader, Recorder};
 use fanfare_catalog::{Catalog, json_schema::SchemaCache};
 use fanfare_cluster::{Directory, RouteError};
 use fanfare_environment::Environment;
@@ -40,6 +41,8 @@ pub struct DeliveryParts {
     /// Where the partitions of `events` and `dead-letters` are.
     pub directory: Directory,
     pub sinks: Factory,
+    /// Takes attempts and errors for their logs.
+    pub recorder: Recorder,
     /// Time, and the seed of the jitter.
     pub environment: Environment,
 }
@@ -86,12 +89,12 @@ impl Delivery {
         options: DeliveryOptions,
         intervals: Intervals,
     ) -> Self {
-        let DeliveryParts { catalog, directory, sinks, environment } = parts;
+        let DeliveryParts { catalog, directory, sinks, recorder, environment } = parts;
         let options = Arc::new(options);
         let context = Arc::new(DeliveryContext {
             catalog,
             dead_letters: DeadLetterStream::new(directory.clone()),
-            sinks: SinkPool::new(sinks, options.clone()),
+            sinks: SinkPool::new(sinks, recorder, options.clone()),
             limits: SharedLimits { catch_up: Arc::default(), memory: MemoryBudget::new(&options) },
             schemas: Arc::new(SchemaCache::new(SCHEMA_BYTES_MAX)),
             redrive_started: Notify::new(),
@@ -241,6 +244,12 @@ impl Delivery {
         self.context.dead_letters.get(account, id).await
     }
 
+    /// The logs of attempts, errors and changes.
+    #[must_use]
+    pub fn activity(&self) -> ActivityReader<'_> {
+        ActivityReader { catalog: &self.context.catalog, directory: &self.directory }
+    }
+
     /// Requests under way to each sink that has any. A worker that is about to send counts as one until [`Self::shutdown`].
     #[must_use]
     pub fn running_requests(&self) -> BTreeMap<SinkId, usize> {
@@ -288,7 +297,7 @@ impl Delivery {
     }
 
     /// The partitions that the subscription reads, or read until it was deleted.
-    fn partitions_of(&self, account: AccountId, subscription: SubscriptionId) -> Vec<PartitionId> {
+    pub(crate) fn partitions_of(&self, account: AccountId, subscription: SubscriptionId) -> Vec<PartitionId> {
         let shard = self.shard(account);
         let counts = |local: &Partition| {
             !shard.contains(&local.id()) && local.counters(account).of(subscription).is_some()

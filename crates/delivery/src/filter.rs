@@ -52,7 +52,11 @@ impl Filter {
     pub fn of_types<'a>(event_types: impl IntoIterator<Item = &'a str>) -> Self {
         let record: FilterRecord =
             event_types.into_iter().map(|event_type| (event_type.to_owned(), None)).collect();
-        Self::from_record(&record, |_, _| None)
+        Self::without_pins(&record)
+    }
+
+    pub(crate) fn without_pins(record: &FilterRecord) -> Self {
+        Self::from_record(record, |_, _| None)
     }
 
     /// The filter of `record`, with its pinned schema versions looked up in `account`. A version that the account does

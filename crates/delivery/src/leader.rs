@@ -9,6 +9,7 @@ mod slot;
 mod worker;
 
 mod advance;
+mod alarms;
 mod fan_out;
 mod reconcile;
 mod retention;

@@ -6,6 +6,7 @@
 //! `matched = delivered + dead-lettered + expired + cancelled + pending`, at any moment.
 
 mod delivery;
+mod event_status;
 mod metrics;
 mod options;
 mod stats;
@@ -41,6 +42,7 @@ pub use self::{
     attempt_metrics::AttemptMetrics,
     dead_letters::{DeadLetter, DeadLetterError, DeadLetterOrder, DeadLetterPage, DeadLetterQuery},
     delivery::{Delivery, DeliveryParts, ReconcileError},
+    event_status::{EventStatus, event_status},
     filter::{AccountIndex, Filter, FilterIndex, SchemaPin, SlotId, TypeMatch},
     metrics::{DeliveryMetrics, SubscriptionBacklog},
     options::{DeliveryOptions, RetryPolicy},

@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use fanfare_activity::Recorder;
 use fanfare_model::{DeliveryProfile, DeliverySettings, Sink as SinkConfiguration, SinkConfig, SinkId};
 use fanfare_sinks::{Factory, Sink};
 use parking_lot::Mutex;
@@ -14,6 +15,7 @@ use crate::{DeliveryOptions, RetryPolicy, attempt_metrics::AttemptMetrics, judge
 
 /// A sink as configured at one revision.
 pub(crate) struct OpenSink {
+    pub(crate) id: SinkId,
     pub(crate) revision: u64,
     /// The problem of a configuration of which no sink can be made: its subscriptions wait.
     pub(crate) sink: Result<Arc<dyn Sink>, String>,
@@ -34,6 +36,7 @@ pub(crate) struct OpenSink {
 
 /// Opens each revision of a sink once.
 pub(crate) struct SinkPool {
+    pub(crate) recorder: Recorder,
     factory: Factory,
     options: Arc<DeliveryOptions>,
     sinks: Mutex<HashMap<SinkId, Arc<OpenSink>>>,
@@ -42,8 +45,8 @@ pub(crate) struct SinkPool {
 }
 
 impl SinkPool {
-    pub(crate) fn new(factory: Factory, options: Arc<DeliveryOptions>) -> Self {
-        Self { factory, options, sinks: Mutex::default(), attempts: Mutex::default() }
+    pub(crate) fn new(factory: Factory, recorder: Recorder, options: Arc<DeliveryOptions>) -> Self {
+        Self { recorder, factory, options, sinks: Mutex::default(), attempts: Mutex::default() }
     }
 
     /// The sink as configured by `config`, opened unless it is open at this revision or a later one.
@@ -98,8 +101,9 @@ impl SinkPool {
         breaker.lock().set_limits(config.revision, concurrency_max, settings.requests_per_second_max);
         let retry = with_settings(&self.options.retry, settings);
         let attempts = self.attempts.lock().entry(config.config.kind()).or_default().clone();
-        let (revision, config) = (config.revision, config.config.clone());
+        let (id, revision, config) = (config.id, config.revision, config.config.clone());
         OpenSink {
+            id,
             revision,
             sink,
             permits,

@@ -26,6 +26,7 @@ use std::{
     },
 };
 
+use fanfare_activity::DeliveryRoute;
 use fanfare_model::{AccountId, Offset, SubscriptionId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -124,6 +125,10 @@ impl Subscription {
     pub(crate) fn check_replaced_by(&self, epoch: u64) {
         let (id, own) = (self.id, self.epoch);
         assert!(epoch > own, "invariant violation: epoch {epoch} of subscription {id} replaces epoch {own}");
+    }
+
+    pub(crate) fn route(&self, sink: &OpenSink) -> DeliveryRoute {
+        DeliveryRoute { account: self.account, subscription: self.id, sink: sink.id }
     }
 
     /// Requests may go out, and this is their sink.

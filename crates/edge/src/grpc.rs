@@ -18,10 +18,11 @@ use std::io;
 use fanfare_control::{ClusterControl, Control};
 use fanfare_ingest::{EventReader, Ingest};
 use fanfare_proto::v1::{
-    account_service_server::AccountServiceServer, api_key_service_server::ApiKeyServiceServer,
-    cluster_service_server::ClusterServiceServer, dead_letter_service_server::DeadLetterServiceServer,
-    event_type_service_server::EventTypeServiceServer, schema_service_server::SchemaServiceServer,
-    sink_service_server::SinkServiceServer, subscription_service_server::SubscriptionServiceServer,
+    account_service_server::AccountServiceServer, activity_service_server::ActivityServiceServer,
+    api_key_service_server::ApiKeyServiceServer, cluster_service_server::ClusterServiceServer,
+    dead_letter_service_server::DeadLetterServiceServer, event_type_service_server::EventTypeServiceServer,
+    schema_service_server::SchemaServiceServer, sink_service_server::SinkServiceServer,
+    subscription_service_server::SubscriptionServiceServer,
 };
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -30,8 +31,12 @@ use tonic_health::pb::health_server::HealthServer;
 
 pub use self::health::Readiness;
 use self::{
-    cluster::ClusterNodes, control::ControlServices, health::HealthChecks, publisher::Publisher,
-    raw_service::RawService, reader::Reader,
+    cluster::ClusterNodes,
+    control::{ActivityLogs, ControlServices},
+    health::HealthChecks,
+    publisher::Publisher,
+    raw_service::RawService,
+    reader::Reader,
 };
 use crate::{
     auth::Gate,
@@ -94,7 +99,7 @@ impl Services {
             base_url: self.public_url.map_or(BaseUrl::OfRequest { is_encrypted }, BaseUrl::Configured),
         };
         let events = EventGateway { ingest: self.ingest.clone(), gate: gate.clone() };
-        let control = ControlServices::new(self.control);
+        let control = ControlServices::new(self.control.clone());
         let mut routes = Routes::builder();
         routes
             .add_service(RawService(Publisher::new(self.ingest)))
@@ -104,6 +109,7 @@ impl Services {
             .add_service(SinkServiceServer::new(control.clone()))
             .add_service(SubscriptionServiceServer::new(control.clone()))
             .add_service(DeadLetterServiceServer::new(control.clone()))
+            .add_service(ActivityServiceServer::new(ActivityLogs(self.control)))
             .add_service(ApiKeyServiceServer::new(control.clone()))
             .add_service(AccountServiceServer::new(control))
             .add_service(ClusterServiceServer::new(ClusterNodes(self.cluster)));

@@ -12,9 +12,9 @@ pub(crate) enum Permission {
     ReadCatalog,
     /// Also redrives and purges of dead letters.
     ChangeCatalog,
-    /// Outcomes and dead letters.
+    /// Outcomes, attempts, errors and dead letters.
     ReadDeliveries,
-    /// Keys of the own account, and for operators those of every account.
+    /// Keys of the own account, and for operators those of every account; the audit log, which shows keys.
     ReadKeys,
     ChangeKeys,
     /// The own account and its subaccounts, and for operators every account.
@@ -142,6 +142,10 @@ const METHODS: &[(&str, Access)] = &[
     ("/fanfare.v1.DeadLetterService/GetRedrive", Requires(ReadDeliveries)),
     ("/fanfare.v1.DeadLetterService/ListRedrives", Requires(ReadDeliveries)),
     ("/fanfare.v1.DeadLetterService/CancelRedrive", Requires(ChangeCatalog)),
+    ("/fanfare.v1.ActivityService/ListAttempts", Requires(ReadDeliveries)),
+    ("/fanfare.v1.ActivityService/GetEventStatus", Requires(ReadDeliveries)),
+    ("/fanfare.v1.ActivityService/ListErrors", Requires(ReadDeliveries)),
+    ("/fanfare.v1.ActivityService/ListAuditRecords", Requires(ReadKeys)),
     ("/fanfare.v1.ApiKeyService/CreateApiKey", Requires(ChangeKeys)),
     ("/fanfare.v1.ApiKeyService/GetApiKey", Requires(ReadKeys)),
     ("/fanfare.v1.ApiKeyService/ListApiKeys", Requires(ReadKeys)),

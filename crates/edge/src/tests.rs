@@ -17,14 +17,18 @@ use std::{
     time::Duration,
 };
 
-use fanfare_catalog::{Catalog, CatalogOptions, EventTypeStatus, NewEventType, NewKey, Tenant, ViewStorage};
+use fanfare_activity::{ActivityWriter, AttemptBudget, Recorder};
+use fanfare_catalog::{
+    Catalog, CatalogOptions, ClusterChange, EventTypeStatus, FORMAT_VERSION, NewEventType, NewKey, Tenant,
+    ViewStorage,
+};
 use fanfare_cluster::{Directory, append_rates};
 use fanfare_control::{ClusterControl, Control};
 use fanfare_delivery::{Delivery, DeliveryOptions, DeliveryParts, RetryPolicy};
 use fanfare_environment::Environment;
 use fanfare_ingest::{EventReader, Ingest, IngestLimits, IngestParts, ReadLimits};
 use fanfare_log::{MemoryFileSystem, Store, StoreOptions};
-use fanfare_model::{AccountId, PartitionId, ReplicaId, Timestamp};
+use fanfare_model::{AccountId, PartitionId, ReplicaId, Stream, Timestamp};
 use fanfare_partition::{
     AppendRates, Budgets, MemoryLimits, Partition, PartitionOptions, PartitionReplica, Role,
 };
@@ -97,6 +101,7 @@ struct NodeOptions {
     catalog: CatalogOptions,
     partitions_here: u16,
     clock_step_ms: u64,
+    keeps_activity: bool,
 }
 
 impl Default for NodeOptions {
@@ -109,6 +114,7 @@ impl Default for NodeOptions {
             catalog: CatalogOptions { partitions: PARTITIONS_KNOWN, ..CatalogOptions::default() },
             partitions_here: PARTITIONS_HERE,
             clock_step_ms: 0,
+            keeps_activity: false,
         }
     }
 }
@@ -158,7 +164,15 @@ impl Node {
     }
 
     async fn start(options: NodeOptions) -> Self {
-        let NodeOptions { fs, limits, change_limits, catalog, partitions_here, clock_step_ms } = options;
+        let NodeOptions {
+            fs,
+            limits,
+            change_limits,
+            catalog,
+            partitions_here,
+            clock_step_ms,
+            keeps_activity,
+        } = options;
         let dir = TempDir::new().unwrap();
         let clock = Arc::new(TestClock { now_ms: AtomicU64::new(1_700_000_000_000), step_ms: clock_step_ms });
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
@@ -170,16 +184,33 @@ impl Node {
             let id = PartitionId::events(index);
             events.push(open_partition(id, &host, &rates, tasks.clone()).await);
         }
-        let letters = open_partition(PartitionId::dead_letters(0), &host, &rates, tasks.clone()).await;
+        let mut others = Vec::new();
+        for stream in
+            Stream::ALL.into_iter().skip(1).filter(|stream| keeps_activity || *stream == Stream::DeadLetters)
+        {
+            others.push(open_partition(PartitionId { stream, index: 0 }, &host, &rates, tasks.clone()).await);
+        }
         let network = Network::default();
         let environment = Environment::system().with_clock(clock.clone());
         let sinks = Factory::in_memory(EgressPolicy::default(), environment.clone(), network.clone());
-        let directory = Directory::of_local(events.iter().cloned().chain([letters]));
+        let directory = Directory::of_local(events.iter().cloned().chain(others));
+        let recorder = Recorder::new(AttemptBudget { bytes: 1 << 30, period_ms: 1000 });
+        if keeps_activity {
+            catalog.change_cluster(ClusterChange::Upgrade { format_version: FORMAT_VERSION }).await.unwrap();
+            let writer = ActivityWriter {
+                recorder: recorder.clone(),
+                catalog: catalog.clone(),
+                directory: directory.clone(),
+                environment: environment.clone(),
+            };
+            tasks.spawn(writer.run(stop.clone()));
+        }
         let delivery = Delivery::start(
             DeliveryParts {
                 catalog: catalog.clone(),
                 directory: directory.clone(),
                 sinks: sinks.clone(),
+                recorder,
                 environment: environment.clone(),
             },
             delivery_options(),

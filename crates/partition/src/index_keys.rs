@@ -2,12 +2,22 @@
 //! files, so a change needs another version. A key only leads to candidate entries; the reader checks the entry.
 
 use fanfare_log::{Frame, IndexKey, IndexKeys};
-use fanfare_model::{AccountId, EventIdHash};
+use fanfare_model::{AccountId, EventIdHash, KeyHash, Stream};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::entry::{self, Entry};
+use crate::{
+    RecordHeader,
+    entry::{self, Entry},
+};
 
-pub(crate) const INDEX_KEYS: IndexKeys = IndexKeys { version: 1, keys_of };
+/// Attempts are found by their key, which all attempts of one event share; anything else by its identity.
+pub(crate) fn of_stream(stream: Stream) -> IndexKeys {
+    IndexKeys { version: 1, keys_of: if stream == Stream::Attempts { keys_of_attempts } else { keys_of } }
+}
+
+pub(crate) fn attempt_key(account: AccountId, key: KeyHash) -> IndexKey {
+    event_key(account, EventIdHash(key.0.into()))
+}
 
 pub(crate) fn account_key(account: AccountId) -> IndexKey {
     IndexKey(xxh3_64(account.as_bytes()))
@@ -21,6 +31,14 @@ pub(crate) fn event_key(account: AccountId, id: EventIdHash) -> IndexKey {
 }
 
 fn keys_of(frame: &Frame, keys: &mut Vec<IndexKey>) {
+    collect(frame, keys, |account, record| event_key(account, record.id));
+}
+
+fn keys_of_attempts(frame: &Frame, keys: &mut Vec<IndexKey>) {
+    collect(frame, keys, |account, record| attempt_key(account, record.key));
+}
+
+fn collect(frame: &Frame, keys: &mut Vec<IndexKey>, key_of: impl Fn(AccountId, RecordHeader) -> IndexKey) {
     if frame.header.kind != entry::KIND {
         return;
     }
@@ -31,7 +49,7 @@ fn keys_of(frame: &Frame, keys: &mut Vec<IndexKey>) {
     };
     for section in entry.sections() {
         keys.push(account_key(section.account));
-        keys.extend(section.records().map(|record| event_key(section.account, record.id)));
+        keys.extend(section.records().map(|record| key_of(section.account, record)));
     }
 }
 

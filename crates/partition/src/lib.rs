@@ -54,6 +54,7 @@ pub use self::{
     error::{AppendError, CommandError, OpenError, ReadError, Refusal},
     partition::{
         Partition, PartitionOptions,
+        backwards::read_backwards,
         counters::CountersHandle,
         damage::{is_to_be_replaced, scrub},
         log_size::log_size_bytes,
@@ -62,7 +63,7 @@ pub use self::{
     },
     positions::Positions,
     quota::Quota,
-    reader::{AccountFilter, ReadChunk},
+    reader::{AccountFilter, BackwardChunk, BackwardRead, ReadChunk},
     redrive::{Redrive, RedriveKind, RedriveProgress, RedriveState, StartRedrive, Withdrawals},
     repair::{DamageReport, DamagedRange, accept_loss, survey_damage},
 };

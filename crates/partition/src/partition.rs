@@ -1,5 +1,6 @@
 //! The handle: one partition of this node as the rest of Fanfare sees it.
 
+pub(crate) mod backwards;
 pub(crate) mod counters;
 pub(crate) mod damage;
 pub(crate) mod log_size;

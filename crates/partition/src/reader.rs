@@ -4,6 +4,7 @@
 //! Readers that follow accounts through older parts read one after another and share the frames they read.
 
 mod account;
+mod backwards;
 mod event_search;
 mod read_cache;
 mod scrub;
@@ -17,6 +18,7 @@ use fanfare_raft::{Group, GroupFailure};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
+pub use self::backwards::{BackwardChunk, BackwardRead};
 pub(crate) use self::event_search::EventSearch;
 use self::{
     account::AccountFrames,

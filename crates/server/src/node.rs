@@ -1,12 +1,14 @@
 //! The wiring of one node, in the order in which its parts come up; shutdown is the reverse.
 
+mod deliveries;
+
 use std::{io, net::SocketAddr, process, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use fanfare_catalog::{Catalog, CatalogOptions, ViewStorage};
 use fanfare_cluster::{ClusterControl, NoForwarder, Replicas, ReplicasParts};
 use fanfare_control::Control;
-use fanfare_delivery::{Delivery, DeliveryOptions, DeliveryParts};
+use fanfare_delivery::DeliveryOptions;
 use fanfare_edge::{ListenerLimits, PublicPort, Readiness, Services};
 use fanfare_environment::Environment;
 use fanfare_ingest::{EventReader, Ingest, IngestParts};
@@ -18,6 +20,7 @@ use fanfare_tls::NodeCertificate;
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use self::deliveries::RunningDeliveries;
 use crate::{
     admin::{MetricSources, Vitals},
     config::Config,
@@ -26,7 +29,6 @@ use crate::{
     operator_key::KeyMaker,
     original::{self, DeliveryStart},
     readiness::{self, ReadinessProbe},
-    shutdown,
     store::EXIT_DISK_FAILED,
     terminal,
 };
@@ -51,7 +53,7 @@ pub(crate) struct Node {
     pub(crate) metrics: MetricSources,
     config: Config,
     replicas: Replicas,
-    delivery: Delivery,
+    deliveries: RunningDeliveries,
     tasks: TaskTracker,
     serving: JoinHandle<()>,
     stop_serving: CancellationToken,
@@ -97,13 +99,9 @@ impl Node {
         }
         let sinks =
             Factory::new(egress, environment.clone()).with_connection_limits(config.connection_limits());
-        let parts = DeliveryParts {
-            catalog: catalog.clone(),
-            directory: directory.clone(),
-            sinks: sinks.clone(),
-            environment: environment.clone(),
-        };
-        let delivery = Delivery::start(parts, DeliveryOptions { paused, ..config.delivery_options() });
+        let options = DeliveryOptions { paused, ..config.delivery_options() };
+        let deliveries =
+            RunningDeliveries::start(&config, options, &catalog, &directory, &sinks, &environment);
         let (stopping, stop_serving) = (CancellationToken::new(), CancellationToken::new());
         tasks.spawn(watch_disk(store.clone(), stop_serving.clone()));
         let key_maker = KeyMaker::new(&config.node.data_dir, &catalog, &environment);
@@ -117,7 +115,7 @@ impl Node {
         };
         let readiness = watch::Sender::new(Readiness::Ready);
         let ingest = Ingest::new(parts.clone(), config.ingest_limits());
-        let control = Control::new(catalog.clone(), delivery.clone(), sinks, environment);
+        let control = Control::new(catalog.clone(), deliveries.delivery.clone(), sinks, environment);
         tasks.spawn(stop_serving.clone().run_until_cancelled_owned(control.authenticator().keep_recent()));
         let services = Services {
             ingest: ingest.clone(),
@@ -151,7 +149,7 @@ impl Node {
             catalog: catalog.clone(),
             directory,
             ingest,
-            delivery: delivery.clone(),
+            delivery: deliveries.delivery.clone(),
             peers,
             certificate: certificate.clone(),
             peer_certificate,
@@ -164,7 +162,7 @@ impl Node {
             metrics,
             config,
             replicas,
-            delivery,
+            deliveries,
             tasks,
             serving,
             stop_serving,
@@ -176,7 +174,7 @@ impl Node {
     /// and releases the directory.
     pub(crate) async fn shutdown(self) {
         self.vitals.stopping.cancel();
-        shutdown::drain(&self.delivery, self.config.delivery.drain_timeout.0).await;
+        self.deliveries.stop(self.config.delivery.drain_timeout.0).await;
         // While clients are served: their events wait for the next leader, and are not refused.
         self.replicas.hand_over().await;
         self.stop_serving.cancel();

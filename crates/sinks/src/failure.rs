@@ -1,6 +1,6 @@
 //! The reason of a failed attempt, for people and for statistics.
 
-use std::{error::Error, fmt, iter};
+use std::{error::Error, fmt, iter, sync::Arc};
 
 /// A stable class, and one line that is safe to show to the sink's owner and to log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,6 +11,8 @@ pub struct Failure {
     pub status: u16,
     /// At most 256 characters, all printable.
     pub message: String,
+    /// The first KiB of the answer's body, where it may be shown; all printable.
+    pub answer: Option<Arc<str>>,
 }
 
 impl Failure {
@@ -52,7 +54,12 @@ impl Failure {
     /// Cuts `message`, which may come from anywhere, and replaces characters that could disturb a terminal or a log.
     #[must_use]
     pub fn new(class: &'static str, message: &str) -> Self {
-        Self { class, status: 0, message: printable(message) }
+        Self { class, status: 0, message: printable(message), answer: None }
+    }
+
+    pub(crate) fn with_answer(self, body: &[u8]) -> Self {
+        let text = || String::from_utf8_lossy(body).replace(|symbol| !is_printable(symbol), " ").into();
+        Self { answer: (!body.is_empty()).then(text), ..self }
     }
 
     #[must_use]

@@ -2,7 +2,7 @@
 //!
 //! This module adds to a command all that applying needs beyond the request: fresh identifiers and secrets.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use fanfare_environment::Random;
@@ -106,7 +106,7 @@ impl Catalog {
         new: NewEventType,
     ) -> Result<Arc<EventType>, ChangeError> {
         let account = tenant.account();
-        self.change(Change::CreateEventType { account, event_type: new }).await?.event_type()
+        self.by(tenant).change(Change::CreateEventType { account, event_type: new }).await?.event_type()
     }
 
     /// `expected_revision` is the revision that the caller read; none overwrites any revision.
@@ -120,7 +120,8 @@ impl Catalog {
         expected_revision: Option<u64>,
     ) -> Result<Arc<EventType>, ChangeError> {
         let account = tenant.account();
-        self.change(Change::UpdateEventType { account, event_type: new, expected_revision })
+        self.by(tenant)
+            .change(Change::UpdateEventType { account, event_type: new, expected_revision })
             .await?
             .event_type()
     }
@@ -129,7 +130,7 @@ impl Catalog {
     /// See [`ChangeError`].
     pub async fn delete_event_type(&self, tenant: Tenant, name: &str) -> Result<(), ChangeError> {
         let change = Change::DeleteEventType { account: tenant.account(), name: name.to_owned() };
-        self.change(change).await.map(drop)
+        self.by(tenant).change(change).await.map(drop)
     }
 
     /// The caller has compiled the document: only its size is checked here.
@@ -147,7 +148,7 @@ impl Catalog {
         let SchemaSettings { description, compatibility } = settings.into();
         let (account, id, document) = (tenant.account(), id.to_owned(), document.to_owned());
         let change = Change::CreateSchema { account, id, description, document, compatibility };
-        self.change(change).await?.schema()
+        self.by(tenant).change(change).await?.schema()
     }
 
     /// # Errors
@@ -161,7 +162,7 @@ impl Catalog {
         check_document(document, self.shared.options.schema_bytes_max)?;
         let (account, id, document) = (tenant.account(), id.to_owned(), document.to_owned());
         let change = Change::CreateSchemaVersion { account, id, document };
-        self.change(change).await?.schema_version()
+        self.by(tenant).change(change).await?.schema_version()
     }
 
     /// `expected_revision` is the revision that the caller read; none overwrites any revision.
@@ -178,14 +179,14 @@ impl Catalog {
         let SchemaSettings { description, compatibility } = settings.into();
         let (account, id) = (tenant.account(), id.to_owned());
         let change = Change::UpdateSchema { account, id, description, expected_revision, compatibility };
-        self.change(change).await?.schema()
+        self.by(tenant).change(change).await?.schema()
     }
 
     /// # Errors
     /// See [`ChangeError`].
     pub async fn delete_schema(&self, tenant: Tenant, id: &str) -> Result<(), ChangeError> {
         let change = Change::DeleteSchema { account: tenant.account(), id: id.to_owned() };
-        self.change(change).await.map(drop)
+        self.by(tenant).change(change).await.map(drop)
     }
 
     /// A webhook without a signing secret gets a fresh one.
@@ -196,7 +197,7 @@ impl Catalog {
         let config = complete(sink.config, &**self.shared.environment.random());
         let sink = NewSink { config, ..sink };
         let (account, id) = (tenant.account(), SinkId::from_bytes(self.random_id()));
-        self.change(Change::CreateSink { account, id, sink }).await?.sink()
+        self.by(tenant).change(Change::CreateSink { account, id, sink }).await?.sink()
     }
 
     /// # Errors
@@ -209,13 +210,13 @@ impl Catalog {
     ) -> Result<Arc<Sink>, ChangeError> {
         let SinkChange { sink, expected_revision } = change;
         let account = tenant.account();
-        self.change(Change::UpdateSink { account, id, sink, expected_revision }).await?.sink()
+        self.by(tenant).change(Change::UpdateSink { account, id, sink, expected_revision }).await?.sink()
     }
 
     /// # Errors
     /// See [`ChangeError`].
     pub async fn delete_sink(&self, tenant: Tenant, id: SinkId) -> Result<(), ChangeError> {
-        self.change(Change::DeleteSink { account: tenant.account(), id }).await.map(drop)
+        self.by(tenant).change(Change::DeleteSink { account: tenant.account(), id }).await.map(drop)
     }
 
     /// The epoch of a new subscription is the catalog's revision of its creation, which is never used again.
@@ -231,7 +232,7 @@ impl Catalog {
         let id = SubscriptionId::from_bytes(self.random_id());
         let subscription = CreatedSubscription { id, spec: new, start };
         let account = tenant.account();
-        self.change(Change::CreateSubscription { account, subscription }).await?.subscription()
+        self.by(tenant).change(Change::CreateSubscription { account, subscription }).await?.subscription()
     }
 
     /// `expected_revision` is the revision that the caller read; none overwrites any revision.
@@ -247,13 +248,13 @@ impl Catalog {
     ) -> Result<Arc<Subscription>, ChangeError> {
         let change =
             Change::UpdateSubscription { account: tenant.account(), id, spec: new, expected_revision };
-        self.change(change).await?.subscription()
+        self.by(tenant).change(change).await?.subscription()
     }
 
     /// # Errors
     /// See [`ChangeError`].
     pub async fn delete_subscription(&self, tenant: Tenant, id: SubscriptionId) -> Result<(), ChangeError> {
-        self.change(Change::DeleteSubscription { account: tenant.account(), id }).await.map(drop)
+        self.by(tenant).change(Change::DeleteSubscription { account: tenant.account(), id }).await.map(drop)
     }
 
     /// Stops the deliveries of the subscription, or starts them again where they stopped.
@@ -269,7 +270,7 @@ impl Catalog {
         let account = tenant.account();
         let resume = Change::ResumeSubscription { account, id };
         let change = if paused { Change::PauseSubscription { account, id } } else { resume };
-        self.change(change).await?.subscription()
+        self.by(tenant).change(change).await?.subscription()
     }
 
     /// Lets the subscription begin anew at `start`; what is pending is cancelled.
@@ -282,7 +283,10 @@ impl Catalog {
         id: SubscriptionId,
         start: StartAt,
     ) -> Result<Arc<Subscription>, ChangeError> {
-        self.change(Change::SeekSubscription { account: tenant.account(), id, start }).await?.subscription()
+        self.by(tenant)
+            .change(Change::SeekSubscription { account: tenant.account(), id, start })
+            .await?
+            .subscription()
     }
 
     /// Places a replica of each of `partitions` on `broker`; one that is there stays as it is.
@@ -339,6 +343,14 @@ impl Catalog {
     /// See [`ChangeError`].
     pub async fn set_limits(&self, limits: AccountLimits) -> Result<(), ChangeError> {
         self.change(Change::SetLimits(limits)).await.map(drop)
+    }
+
+    /// Forgets the audit records of each account up to this number, which are in the audit log.
+    ///
+    /// # Errors
+    /// See [`ChangeError`].
+    pub async fn audit_written(&self, written: BTreeMap<AccountId, u64>) -> Result<(), ChangeError> {
+        self.change(Change::AuditWritten(written)).await.map(drop)
     }
 
     /// Registers this node, as a founder or in the place that it is expected in, once per data directory.

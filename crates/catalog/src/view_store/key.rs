@@ -17,6 +17,7 @@ pub(super) enum Kind {
     Sink = 5,
     Subscription = 6,
     Request = 7,
+    Audit = 8,
 }
 
 impl Kind {
@@ -29,6 +30,7 @@ impl Kind {
             Self::Sink,
             Self::Subscription,
             Self::Request,
+            Self::Audit,
         ];
         kinds.into_iter().find(|kind| *kind as u8 == number)
     }

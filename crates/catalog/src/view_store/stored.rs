@@ -12,7 +12,7 @@ use super::{
     key::{self, CLUSTER, HEADER, Kind},
 };
 use crate::{
-    Account, AccountView, ApiKey, ClusterView, EventType, RequestRecord, Schema, View, hex,
+    Account, AccountView, ApiKey, AuditRecord, ClusterView, EventType, RequestRecord, Schema, View, hex,
     machine::Applied,
     state::{PositionRecord, State, StateHeader},
 };
@@ -189,6 +189,7 @@ impl Difference {
         self.of_objects(&old.subscriptions, &new.subscriptions, |subscription| {
             key::encode(id, Kind::Subscription, subscription.as_bytes())
         });
+        self.of_objects(&old.audit, &new.audit, |number| key::encode(id, Kind::Audit, &number.to_be_bytes()));
         self.of_objects(&old.requests, &new.requests, |request| {
             key::encode(id, Kind::Request, request.as_bytes())
         });
@@ -267,6 +268,10 @@ fn read_object(
         Kind::Subscription => {
             let object: Arc<Subscription> = parse(key, value)?;
             account.subscriptions.insert(object.id, object);
+        }
+        Kind::Audit => {
+            let object: Arc<AuditRecord> = parse(key, value)?;
+            account.audit.insert(object.number, object);
         }
         Kind::Request => {
             let object: Arc<RequestRecord> = parse(key, value)?;

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use super::ListArguments;
 use crate::{
+    age::parse_time,
     failure::{Exit, Failure},
     output::{OutputFields, OutputRecord},
     session::Session,
@@ -48,10 +49,6 @@ pub(super) struct FilterArguments {
     /// Only those given up earlier
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     until: Option<prost_types::Timestamp>,
-}
-
-fn parse_time(text: &str) -> Result<prost_types::Timestamp, String> {
-    time::parse(text).map_err(|_| "expected a time such as 2026-01-31T12:00:00Z".to_owned())
 }
 
 impl FilterArguments {

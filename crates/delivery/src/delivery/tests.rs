@@ -238,6 +238,7 @@ impl World {
                 machine.network.clone(),
             ),
             environment,
+            recorder: Default::default(),
         };
         let delivery = Delivery::start_with_intervals(parts, options, intervals);
         Self { machine, catalog, events, dead_letters, locations, store, delivery, key }

@@ -7,7 +7,7 @@ use fanfare_model::Offset;
 use fanfare_partition::{CommandError, Positions};
 use tokio::time::Instant;
 
-use super::{Exit, Finished, PartitionLeader};
+use super::{Exit, Finished, PartitionLeader, alarms::LossAlarms};
 use crate::subscription::event::SubscriptionEvent;
 
 /// Where the log is to begin, and when it was cut last.
@@ -18,6 +18,7 @@ pub(super) struct Trims {
     next_check: Instant,
     trimmed_at: Option<Instant>,
     dedup_is_short: bool,
+    alarms: LossAlarms,
 }
 
 impl Default for Trims {
@@ -28,6 +29,7 @@ impl Default for Trims {
             next_check: Instant::now(),
             trimmed_at: None,
             dedup_is_short: false,
+            alarms: LossAlarms::default(),
         }
     }
 }
@@ -57,6 +59,7 @@ impl PartitionLeader {
             return;
         }
         self.tell_dedup();
+        self.trims.alarms.check(&self.context);
         let lately = self.trims.trimmed_at.is_some_and(|at| now < at + interval);
         let target = self.context.partition.decide_trim(self.context.protected_from());
         self.trims.target = target.filter(|target| !lately || self.frees_much(*target));

@@ -10,6 +10,7 @@ mod work;
 
 use std::{future::Future, pin::Pin, sync::Arc};
 
+use fanfare_activity::SinkRequest;
 use fanfare_partition::{AppendError, LeaderLease, ReadError};
 use fanfare_sinks::{Failure, Outcome};
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
@@ -332,9 +333,9 @@ impl Worker {
     ) {
         let is_lagging = self.subscription.lock().machine.is_lagging();
         let catch_up_permit = is_lagging.then(|| self.context.delivery.limits.catch_up.acquire());
-        let partition = self.context.partition.clone();
+        let context = self.context.clone();
         let deliveries: Vec<_> =
-            items.iter().map(|item| work::delivery(&item.event, partition.id().index)).collect();
+            items.iter().map(|item| work::delivery(&item.event, context.partition.id().index)).collect();
         let sink = open.sink.clone().expect("a permit is taken only of a sink that could be opened");
         let atomic = sink.abilities().atomic_batch;
         let (lease, subscription) = (self.lease.lease.clone(), self.subscription.clone());
@@ -348,15 +349,24 @@ impl Worker {
             let may_send =
                 || lease.as_ref().is_some_and(LeaderLease::is_valid) && subscription.sends_to(&open);
             let begun = Instant::now();
-            let outcomes = match profile::overdue(open.profile, &deliveries, || partition.now()) {
+            let outcomes = match profile::overdue(open.profile, &deliveries, || context.partition.now()) {
                 Some(outcomes) => outcomes,
-                None => sink.attempt(deliveries, &may_send).await,
+                None => sink.attempt(deliveries.clone(), &may_send).await,
             };
             let mut outcomes: Vec<_> =
                 outcomes.into_iter().map(|one| profile::classified(open.profile, one)).collect();
             let append_times = items.iter().map(|item| item.event.append_time);
-            open.attempts.record(begun.elapsed(), partition.now(), append_times.zip(&outcomes));
-            drop((request, permit, catch_up_permit));
+            let (route, time, duration) =
+                (subscription.route(&open), context.partition.now(), begun.elapsed());
+            open.attempts.record(duration, time, append_times.zip(&outcomes));
+            context.delivery.sinks.recorder.attempted(&SinkRequest {
+                route,
+                time,
+                duration,
+                events: &deliveries,
+                outcomes: &outcomes,
+            });
+            drop((deliveries, request, permit, catch_up_permit));
             outcomes.resize_with(items.len(), || Outcome::Retry {
                 after: None,
                 why: Failure::new("sink", "the sink gave no outcome"),
@@ -401,6 +411,7 @@ impl Worker {
             Completion::Checked(events) => SubscriptionEvent::SchemasChecked(events),
             Completion::DeadLetter { request, result: Ok(()) } => {
                 self.dead_letter_failure = None;
+                sink_log::given_up(&self.context, &self.subscription, &request);
                 SubscriptionEvent::DeadLetterWritten(request)
             }
             Completion::DeadLetter { request, result: Err(error) } => {

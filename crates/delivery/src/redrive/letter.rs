@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use fanfare_activity::{DeliveryRoute, SinkRequest};
 use fanfare_model::{Event, Subscription};
 use fanfare_partition::{LeaderLease, Redrive};
 use fanfare_sinks::{Delivery, Failure, Outcome};
@@ -134,9 +135,21 @@ impl LetterSender<'_> {
         };
         let ticket = open.breaker.clone().ticket(probe);
         let sink = open.sink.as_ref().ok()?;
-        let outcome = sink.attempt(vec![delivery], &|| self.may_send()).await.pop();
+        let (events, begun) = ([delivery], Instant::now());
+        let mut outcomes = sink.attempt(events.to_vec(), &|| self.may_send()).await;
+        let (account, subscription) = (self.redrive.start.account, self.redrive.start.subscription);
+        if let Some(home) = self.context.dead_letters.home_now(account) {
+            let route = DeliveryRoute { account, subscription, sink: open.id };
+            self.context.sinks.recorder.attempted(&SinkRequest {
+                route,
+                time: home.now(),
+                duration: begun.elapsed(),
+                events: &events,
+                outcomes: &outcomes,
+            });
+        }
         drop(permit);
-        let outcome = outcome.unwrap_or_else(|| Outcome::Retry {
+        let outcome = outcomes.pop().unwrap_or_else(|| Outcome::Retry {
             after: None,
             why: Failure::new("sink", "the sink gave no outcome"),
         });

@@ -8,10 +8,20 @@ use fanfare_model::BrokerId;
 use fanfare_proto::v1;
 use tonic::{Request, Response, Status};
 
-use crate::problem::{Condition, Problem};
+use crate::{
+    auth,
+    problem::{Condition, Problem},
+};
 
 /// Speaks for the cluster's administration.
 pub(super) struct ClusterNodes(pub(super) ClusterControl);
+
+impl ClusterNodes {
+    /// The control whose changes are audited as the caller's.
+    fn by<T>(&self, request: &Request<T>) -> Result<ClusterControl, Problem> {
+        Ok(ClusterControl { catalog: self.0.catalog.by(auth::tenant(request)?), ..self.0.clone() })
+    }
+}
 
 #[tonic::async_trait]
 impl v1::cluster_service_server::ClusterService for ClusterNodes {
@@ -30,9 +40,10 @@ impl v1::cluster_service_server::ClusterService for ClusterNodes {
         &self,
         request: Request<v1::ReplaceNodeRequest>,
     ) -> Result<Response<v1::ReplaceNodeResponse>, Status> {
-        let v1::ReplaceNodeRequest { id, address } = request.into_inner();
+        let v1::ReplaceNodeRequest { id, address } = request.get_ref().clone();
         let address = Some(address).filter(|address| !address.is_empty());
-        let broker = self.0.replace(BrokerId(id), address.as_deref()).await.map_err(Problem::from)?;
+        let broker =
+            self.by(&request)?.replace(BrokerId(id), address.as_deref()).await.map_err(Problem::from)?;
         let expected = NodeStatus {
             broker,
             state: NodeState::Expected,
@@ -47,8 +58,8 @@ impl v1::cluster_service_server::ClusterService for ClusterNodes {
         &self,
         request: Request<v1::DrainNodeRequest>,
     ) -> Result<Response<v1::DrainNodeResponse>, Status> {
-        let id = BrokerId(request.into_inner().id);
-        self.0.drain(id).await.map_err(Problem::from)?;
+        let id = BrokerId(request.get_ref().id);
+        self.by(&request)?.drain(id).await.map_err(Problem::from)?;
         Ok(Response::new(v1::DrainNodeResponse {}))
     }
 
@@ -56,16 +67,16 @@ impl v1::cluster_service_server::ClusterService for ClusterNodes {
         &self,
         request: Request<v1::UndrainNodeRequest>,
     ) -> Result<Response<v1::UndrainNodeResponse>, Status> {
-        let id = BrokerId(request.into_inner().id);
-        self.0.undrain(id).await.map_err(Problem::from)?;
+        let id = BrokerId(request.get_ref().id);
+        self.by(&request)?.undrain(id).await.map_err(Problem::from)?;
         Ok(Response::new(v1::UndrainNodeResponse {}))
     }
 
     async fn upgrade_cluster(
         &self,
-        _request: Request<v1::UpgradeClusterRequest>,
+        request: Request<v1::UpgradeClusterRequest>,
     ) -> Result<Response<v1::UpgradeClusterResponse>, Status> {
-        let format_version = self.0.upgrade().await.map_err(Problem::from)?;
+        let format_version = self.by(&request)?.upgrade().await.map_err(Problem::from)?;
         Ok(Response::new(v1::UpgradeClusterResponse { format_version }))
     }
 
@@ -73,8 +84,8 @@ impl v1::cluster_service_server::ClusterService for ClusterNodes {
         &self,
         request: Request<v1::TransferLeadershipRequest>,
     ) -> Result<Response<v1::TransferLeadershipResponse>, Status> {
-        let v1::TransferLeadershipRequest { partition, node_id } = request.into_inner();
-        let transferred = self.0.transfer_leadership(&partition, BrokerId(node_id)).await;
+        let v1::TransferLeadershipRequest { partition, node_id } = request.get_ref().clone();
+        let transferred = self.by(&request)?.transfer_leadership(&partition, BrokerId(node_id)).await;
         transferred.map_err(Problem::from)?;
         Ok(Response::new(v1::TransferLeadershipResponse {}))
     }

@@ -1,6 +1,7 @@
 //! The control services: protobuf to the requests of `control`, and its results back.
 
 mod accounts;
+mod activity;
 mod api_keys;
 mod dead_letters;
 mod event_types;
@@ -15,6 +16,7 @@ mod update_mask;
 use fanfare_control::{Control, Tenant};
 use tonic::{Request, Status};
 
+pub(super) use self::activity::ActivityLogs;
 use self::repeatable::Repeatable;
 use crate::{auth, problem::Problem};
 

@@ -1,6 +1,7 @@
 //! The control services as a client sees them.
 
 mod accounts;
+mod activity;
 mod api_keys;
 mod cluster;
 mod event_types;

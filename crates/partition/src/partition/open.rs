@@ -326,7 +326,7 @@ async fn open_log(
     let store = host.store().clone();
     let opening = host.environment().run_blocking(move || {
         let log = store.open_log(&log_name(id), replica.0, roll)?;
-        if let Err(error) = log.start_index(index_keys::INDEX_KEYS) {
+        if let Err(error) = log.start_index(index_keys::of_stream(id.stream)) {
             tracing::warn!(
                 partition = %id, %error,
                 "failed to open the index of accounts and events; lookups of single events are slow",

@@ -16,7 +16,7 @@ use crate::{
 
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 const BODY_BYTES_MAX: usize = 64 * 1024;
-const EXCERPT_BYTES_MAX: usize = 256;
+const EXCERPT_BYTES_MAX: usize = 1024;
 /// Short, because the head alone decides the outcome; the body decides only if the connection can be used again.
 const BODY_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -112,7 +112,7 @@ fn outcome(status: StatusCode, after: Option<Duration>, excerpt: &[u8]) -> Outco
         message.push_str(": ");
         message.push_str(&String::from_utf8_lossy(excerpt));
     }
-    let why = Failure::new(class, &message).with_status(status.as_u16());
+    let why = Failure::new(class, &message).with_status(status.as_u16()).with_answer(excerpt);
     match status.as_u16() {
         429 => Outcome::Throttled { after, why },
         503 if after.is_some() => Outcome::Throttled { after, why },

@@ -120,6 +120,7 @@ fn account() -> AccountView {
         keys: BTreeMap::new(),
         requests: BTreeMap::new(),
         system: Arc::default(),
+        audit: BTreeMap::new(),
     }
 }
 

@@ -1,8 +1,14 @@
-//! Log lines about the state of a sink.
+//! Log lines about the state of a sink, for the operator and for the sink's owner.
 
+use fanfare_activity::ErrorCode;
 use fanfare_model::PartitionId;
+use fanfare_partition::Reason;
 
-use crate::{judgement::Outage, subscription::Subscription};
+use super::super::LeaderContext;
+use crate::{
+    judgement::Outage,
+    subscription::{Subscription, buffered_event::DeadLetterRequest},
+};
 
 /// One line for each change of the sink's state, by the subscription whose attempt caused it.
 pub(super) fn transition(
@@ -34,4 +40,18 @@ pub(super) fn transition(
             tracing::info!(%subscription, %partition, pending, "sink is up; delivering again, slowly at first");
         }
     }
+}
+
+/// Tells the error log of a dead letter that was written.
+pub(super) fn given_up(context: &LeaderContext, subscription: &Subscription, letter: &DeadLetterRequest) {
+    let Some(route) = subscription.lock().sink.as_ref().map(|sink| subscription.route(sink)) else { return };
+    let code = if letter.reason == Reason::Retention { ErrorCode::EXPIRED } else { ErrorCode::GIVEN_UP };
+    let message = format!("an event became a dead letter ({}): {}", letter.reason.name(), letter.detail);
+    context.delivery.sinks.recorder.error(
+        route,
+        code,
+        &message,
+        Some(&letter.item.event.bytes),
+        context.partition.now(),
+    );
 }

@@ -57,6 +57,10 @@ const MATRIX: &str = "
     SinkService/RotateSinkSecret                o a - -
     SinkService/TestSink                        o a - -
     SinkService/DeleteSink                      o a - -
+    ActivityService/ListAttempts                o a - r
+    ActivityService/GetEventStatus              o a - r
+    ActivityService/ListErrors                  o a - r
+    ActivityService/ListAuditRecords            o a - -
     ApiKeyService/CreateApiKey                  o a - -
     ApiKeyService/GetApiKey                     o a - -
     ApiKeyService/ListApiKeys                   o a - -

@@ -327,7 +327,7 @@ async fn dead_letters_are_listed_with_their_event() {
     let sink = caller.sink(webhook(HOOK)).await.unwrap();
     let created = create(&caller, wanted(&sink.id, &["paid"]), None).await.unwrap();
     let other = create(&caller, wanted(&sink.id, &["paid"]), None).await.unwrap();
-    let why = Failure { class: "http_status", status: 422, message: "no".to_owned() };
+    let why = Failure { class: "http_status", status: 422, message: "no".to_owned(), answer: None };
     node.network.sink(HOOK).fail_next(1_000, Outcome::Rejected { why });
     node.publish(&caller, "paid", "bad").await;
     until(&caller, &created.id, |stats| stats.dead_lettered == 1).await;

@@ -5,7 +5,7 @@ use super::*;
 const BATCH: Abilities = Abilities { batch_events_max: 4, atomic_batch: false, ..SINGLE };
 
 fn why() -> Failure {
-    Failure { class: "test", status: 400, message: String::new() }
+    Failure { class: "test", status: 400, message: String::new(), answer: None }
 }
 
 pub(super) fn rejected() -> Answer {

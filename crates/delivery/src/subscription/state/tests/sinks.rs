@@ -120,7 +120,7 @@ fn sink_that_rejects_everything_loses_nothing() {
 fn throttled_batch_stays_a_batch_and_counts_no_attempt() {
     let abilities = Abilities { batch_events_max: 4, atomic_batch: true, ..SINGLE };
     let mut world = batches::handed_over(&[1, 2, 2, 3]);
-    let why = Failure { class: "test", status: 429, message: String::new() };
+    let why = Failure { class: "test", status: 429, message: String::new(), answer: None };
     for round in 0..5 {
         let items = world.attempt(abilities);
         assert_eq!(items.len(), 4, "round {round}");
@@ -159,7 +159,7 @@ fn withheld_batch_is_attempted_again_as_if_it_had_not_been() {
 fn partly_throttled_batch_keeps_its_deliveries_and_waits_with_the_rest() {
     let mut world = batches::handed_over(&[1, 2, 3, 4]);
     let items = world.attempt(Abilities { batch_events_max: 4, atomic_batch: false, ..SINGLE });
-    let why = Failure { class: "throttled", status: 0, message: String::new() };
+    let why = Failure { class: "throttled", status: 0, message: String::new(), answer: None };
     let throttled = Answer::Throttled { after: None, why };
     let outcomes = [Answer::Delivered, throttled.clone(), throttled, Answer::Delivered];
     batches::finish(&mut world, items, outcomes, false);

@@ -211,7 +211,7 @@ impl World {
     }
 
     pub(super) fn end(&mut self, work: Work, how: How) {
-        let why = Failure { class: "test", status: 503, message: String::new() };
+        let why = Failure { class: "test", status: 503, message: String::new(), answer: None };
         match work {
             Work::Attempt(item) => {
                 let offset = item.event.offset.0;

@@ -1,0 +1,69 @@
+//! The handle by which deliveries tell what happened. It never waits for anything but its own short lock.
+
+use std::{sync::Arc, time::Duration};
+
+use fanfare_model::{Event, Timestamp};
+use parking_lot::Mutex;
+
+use crate::{
+    attempts::{AttemptBudget, AttemptBuffer, DeliveryRoute, KeyedRecords, SinkRequest},
+    error_event,
+    errors::{DueError, ErrorCode, ErrorGroups, ErrorKey},
+};
+
+/// Cheap to clone. The default records nothing.
+#[derive(Clone, Default)]
+pub struct Recorder(Option<Arc<RecordBuffers>>);
+
+struct RecordBuffers {
+    attempts: Mutex<AttemptBuffer>,
+    errors: Mutex<ErrorGroups>,
+}
+
+impl Recorder {
+    /// A recorder for an [`ActivityWriter`](crate::ActivityWriter).
+    #[must_use]
+    pub fn new(budget: AttemptBudget) -> Self {
+        Self(Some(Arc::new(RecordBuffers {
+            attempts: AttemptBuffer::new(budget).into(),
+            errors: Mutex::default(),
+        })))
+    }
+
+    /// Records an attempt for each event of the request, and an error for each that failed.
+    pub fn attempted(&self, request: &SinkRequest<'_>) {
+        let Some(buffers) = &self.0 else { return };
+        buffers.attempts.lock().add(request);
+        for (event, outcome) in request.events.iter().zip(request.outcomes) {
+            if let Some(why) = outcome.failure() {
+                self.error(
+                    request.route,
+                    ErrorCode::of(outcome, why),
+                    &why.message,
+                    Some(&event.bytes),
+                    request.time,
+                );
+            }
+        }
+    }
+
+    /// Records an error, of the stored `event` if it is about a single one.
+    pub fn error(
+        &self,
+        route: DeliveryRoute,
+        code: ErrorCode,
+        message: &str,
+        event: Option<&[u8]>,
+        time: Timestamp,
+    ) {
+        let Some(buffers) = &self.0 else { return };
+        let makes_event = event.is_none_or(|event| Event::type_of(event) != Ok(error_event::TYPE));
+        buffers.errors.lock().add(ErrorKey { route, code, makes_event }, message, time);
+    }
+
+    pub(crate) fn take(&self, now: Timestamp, passed: Duration) -> (KeyedRecords, Vec<DueError>) {
+        let Some(buffers) = &self.0 else { return Default::default() };
+        let attempts = buffers.attempts.lock().take(now, passed);
+        (attempts, buffers.errors.lock().take(now))
+    }
+}

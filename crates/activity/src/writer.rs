@@ -1,0 +1,130 @@
+//! The task that appends records to their streams: attempts and errors of this node, and audit records while it leads the catalog.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use fanfare_catalog::{AccountView, AuditRecord, Catalog};
+use fanfare_cluster::Directory;
+use fanfare_environment::Environment;
+use fanfare_model::{AccountId, EventIdHash, KeyHash, PartitionId, Timestamp};
+use fanfare_partition::{AppendError, RecordBatch, RecordBatchBuilder};
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    AttemptRecord, ErrorRecord, Recorder, error_event,
+    record::{self, ActivityRecord},
+};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Longest wait for an append; outlasts an election.
+const APPEND_WAIT: Duration = Duration::from_secs(3);
+/// Size at which a batch takes no further record.
+const BATCH_BYTES: usize = 256 << 10;
+/// Least time between two warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// One for each node.
+pub struct ActivityWriter {
+    pub recorder: Recorder,
+    pub catalog: Catalog,
+    pub directory: Directory,
+    pub environment: Environment,
+}
+
+impl ActivityWriter {
+    /// Writes until `stop`, and once more then.
+    pub async fn run(self, stop: CancellationToken) {
+        let (mut written_at, mut quiet_until) = (Instant::now(), Instant::now());
+        loop {
+            let is_last = stop.run_until_cancelled(sleep(INTERVAL)).await.is_none();
+            let passed = std::mem::replace(&mut written_at, Instant::now()).elapsed();
+            let (recorded, audited) =
+                tokio::join!(self.write_recorded(passed), stop.run_until_cancelled(self.write_audit()));
+            if let Some(error) = recorded.or_else(|| audited.flatten())
+                && quiet_until <= written_at
+            {
+                quiet_until = written_at + WARNING_INTERVAL;
+                tracing::warn!(%error, "failed to write to a log of accounts; attempts and errors are left out, audit records wait");
+            }
+            if is_last {
+                return;
+            }
+        }
+    }
+
+    /// Answers the first error.
+    async fn write_recorded(&self, passed: Duration) -> Option<AppendError> {
+        let (attempts, errors) = self.recorder.take(Timestamp(self.environment.clock().unix_ms()), passed);
+        self.directory.local(AttemptRecord::PARTITION).ok()?;
+        let (view, mut batches) = (self.catalog.view(), Vec::new());
+        for (account, records) in attempts {
+            let records = records.into_iter().map(|(key, bytes)| (self.fresh_id(), key, bytes));
+            batches.extend(batches_of(account, records).map(|batch| (AttemptRecord::PARTITION, batch)));
+        }
+        for error in errors {
+            let id = self.fresh_id();
+            let records = [(id, KeyHash(0), record::encode(&error.record))].into_iter();
+            batches.extend(batches_of(error.account, records).map(|batch| (ErrorRecord::PARTITION, batch)));
+            batches.extend(error_event::of(&error, id, &view));
+        }
+        let appends = batches.into_iter().map(|(partition, batch)| self.append(partition, batch));
+        join_all(appends).await.into_iter().find_map(Result::err)
+    }
+
+    /// Answers the first error.
+    async fn write_audit(&self) -> Option<AppendError> {
+        let view = self.catalog.leads().then(|| self.catalog.view())?;
+        let waiting: Vec<_> = view.accounts.values().filter(|account| !account.audit.is_empty()).collect();
+        let results = join_all(waiting.iter().map(|account| self.write_audit_of(account))).await;
+        let written = waiting.iter().zip(&results).filter(|(_, result)| result.is_ok());
+        let written: BTreeMap<_, _> = written
+            .filter_map(|(view, _)| Some((view.account.id, *view.audit.keys().next_back()?)))
+            .collect();
+        // After the appends: a crash between them has the records appended again, and the stream knows them by their numbers.
+        if !written.is_empty()
+            && let Err(error) = self.catalog.audit_written(written).await
+        {
+            tracing::debug!(%error, "failed to forget written audit records; the next round does");
+        }
+        results.into_iter().find_map(Result::err)
+    }
+
+    async fn write_audit_of(&self, view: &AccountView) -> Result<(), AppendError> {
+        let identified = |record: &AuditRecord| {
+            (EventIdHash::of("audit", &record.number.to_string()), KeyHash(0), record::encode(record))
+        };
+        let batches =
+            Vec::from_iter(batches_of(view.account.id, view.audit.values().map(|record| identified(record))));
+        for batch in batches {
+            self.append(AuditRecord::PARTITION, batch).await?;
+        }
+        Ok(())
+    }
+
+    async fn append(&self, partition: PartitionId, batch: RecordBatch) -> Result<(), AppendError> {
+        let appended = timeout(APPEND_WAIT, self.directory.append(partition, batch)).await;
+        appended.unwrap_or(Err(AppendError::Unknown { partition })).map(drop)
+    }
+
+    fn fresh_id(&self) -> EventIdHash {
+        let mut bytes = [0; 16];
+        self.environment.random().fill(&mut bytes);
+        EventIdHash(u128::from_be_bytes(bytes))
+    }
+}
+
+fn batches_of(
+    account: AccountId,
+    mut records: impl Iterator<Item = (EventIdHash, KeyHash, Vec<u8>)>,
+) -> impl Iterator<Item = RecordBatch> {
+    std::iter::from_fn(move || {
+        let mut batch = RecordBatchBuilder::new(account, 0);
+        while batch.size_bytes() < BATCH_BYTES
+            && let Some((id, key, bytes)) = records.next()
+        {
+            batch.push(&bytes, id, key);
+        }
+        (!batch.is_empty()).then(|| batch.finish())
+    })
+}

@@ -1,0 +1,210 @@
+//! Audit records are the difference between two views, so no kind of command can forget its own.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use fanfare_model::{AccountId, Sink, SinkConfig, Subscription};
+use serde_json::{Value, json};
+
+use super::{Draft, Object};
+use crate::{AccountView, Actor, ApiKey, AuditRecord, ClusterView, EventType, Schema, View};
+
+/// Records that wait in one account. A change is never refused for its record: it may be the one that mends the cluster.
+const WAITING_MAX: usize = 1000;
+/// A record's number is the catalog's revision, and its place in the change in so many bits.
+const PLACE_BITS: u32 = 20;
+
+struct ObjectChange {
+    account: AccountId,
+    kind: &'static str,
+    name: String,
+    before: Option<Value>,
+    after: Option<Value>,
+}
+
+/// Records each object that differs from `before`, for its account and for that of the actor.
+pub(super) fn record(draft: &mut Draft<'_>, before: &View, actor: Actor) {
+    let mut changes = Vec::new();
+    for (id, old, new) in differing(&before.accounts, &draft.view.accounts) {
+        match (old, new) {
+            (Some(old), Some(new)) => changes.extend(of_objects(old, new)),
+            _ => {
+                let [before, after] = [old, new].map(|view| view.map(|view| json!(view.account)));
+                changes.push(ObjectChange {
+                    account: *id,
+                    kind: "account",
+                    name: id.to_string(),
+                    before,
+                    after,
+                });
+            }
+        }
+    }
+    if !Arc::ptr_eq(&before.cluster, &draft.view.cluster) {
+        changes.extend(of_cluster(&before.cluster, &draft.view.cluster, actor));
+    }
+    for (number, change) in (draft.revision() << PLACE_BITS..).zip(changes) {
+        let ObjectChange { account, kind, name, before, after } = change;
+        let (time, kind) = (draft.now, kind.to_owned());
+        let record =
+            Arc::new(AuditRecord { number, time, actor, account, kind, name, before, after, omitted: 0 });
+        for reader in BTreeSet::from([account, actor.account]) {
+            if let Ok(view) = draft.edit(reader) {
+                push(&mut view.audit, record.clone());
+            }
+        }
+    }
+}
+
+/// Forgets the records of each account up to this number, which are in the audit log.
+pub(super) fn forget(draft: &mut Draft<'_>, written: BTreeMap<AccountId, u64>) -> Object {
+    for (account, last) in written {
+        if let Ok(view) = draft.edit(account) {
+            view.audit.retain(|number, _| *number > last);
+        }
+    }
+    Object::Nothing
+}
+
+fn push(waiting: &mut BTreeMap<u64, Arc<AuditRecord>>, record: Arc<AuditRecord>) {
+    waiting.insert(record.number, record);
+    if waiting.len() > WAITING_MAX
+        && let Some((_, oldest)) = waiting.pop_first()
+        && let Some(next) = waiting.values_mut().next()
+    {
+        Arc::make_mut(next).omitted += oldest.omitted + 1;
+    }
+}
+
+/// Each key whose object was created, replaced or deleted, with the old object and the new one.
+fn differing<'a, K: Ord, V>(
+    old: &'a BTreeMap<K, Arc<V>>,
+    new: &'a BTreeMap<K, Arc<V>>,
+) -> impl Iterator<Item = (&'a K, Option<&'a V>, Option<&'a V>)> {
+    let (mut old, mut new) = (old.iter().peekable(), new.iter().peekable());
+    let pairs = std::iter::from_fn(move || {
+        let key = [old.peek(), new.peek()].into_iter().flatten().map(|(key, _)| *key).min()?;
+        let [old, new] = [&mut old, &mut new]
+            .map(|side| side.next_if(|(next, _)| *next == key).map(|(_, object)| &**object));
+        Some((key, old, new))
+    });
+    pairs.filter(|(_, old, new)| old.map(std::ptr::from_ref) != new.map(std::ptr::from_ref))
+}
+
+fn of_objects<'a>(old: &'a AccountView, new: &'a AccountView) -> impl Iterator<Item = ObjectChange> {
+    let account = new.account.id;
+    let change = move |kind, name: &dyn ToString, [before, after]: [Option<Value>; 2]| ObjectChange {
+        account,
+        kind,
+        name: name.to_string(),
+        before,
+        after,
+    };
+    let keys = differing(&old.keys, &new.keys)
+        .map(move |(id, old, new)| change("key", id, [old.map(key), new.map(key)]));
+    let event_types = differing(&old.event_types, &new.event_types)
+        .map(move |(id, old, new)| change("event_type", id, [old.map(event_type), new.map(event_type)]));
+    let schemas = differing(&old.schemas, &new.schemas)
+        .map(move |(id, old, new)| change("schema", id, [old.map(schema), new.map(schema)]));
+    let sinks =
+        differing(&old.sinks, &new.sinks).map(move |(id, old, new)| change("sink", id, sinks(old, new)));
+    let subscriptions = differing(&old.subscriptions, &new.subscriptions).map(move |(id, old, new)| {
+        change("subscription", id, [old.map(subscription), new.map(subscription)])
+    });
+    keys.chain(event_types).chain(schemas).chain(sinks).chain(subscriptions)
+}
+
+fn of_cluster(old: &ClusterView, new: &ClusterView, actor: Actor) -> Vec<ObjectChange> {
+    let [before, after] = [old, new].map(|view| Some(cluster(view)));
+    let mut changes =
+        vec![ObjectChange { account: actor.account, kind: "cluster", name: String::new(), before, after }];
+    for &account in BTreeSet::from_iter(old.own_limits.keys().chain(new.own_limits.keys())) {
+        let [before, after] = [old, new].map(|view| view.own_limits.get(&account).map(|own| json!(own)));
+        changes.push(ObjectChange { account, kind: "limits", name: account.to_string(), before, after });
+    }
+    changes.retain(|change| change.before != change.after);
+    changes
+}
+
+fn cluster(view: &ClusterView) -> Value {
+    let nodes = BTreeMap::from_iter(view.brokers.values().map(|node| (&node.address, node.id)));
+    let chosen = view.replicas.iter().filter(|placed| placed.preferred);
+    let chosen = BTreeMap::from_iter(chosen.map(|placed| (placed.partition.to_string(), placed.broker)));
+    json!({
+        "format_version": view.format_version, "limits": view.limits, "nodes": nodes, "drained": view.drained,
+        "chosen_leaders": chosen,
+    })
+}
+
+fn key(key: &ApiKey) -> Value {
+    json!({
+        "description": key.description, "role": key.role, "expires_ms": key.expires, "successor": key.successor,
+        "revoked": key.revoked.is_some(), "signs_webhooks": key.signing_secret.is_some(),
+    })
+}
+
+fn event_type(stored: &EventType) -> Value {
+    json!({
+        "description": stored.description, "schema_id": stored.schema, "status": stored.status,
+        "system": stored.is_system, "sink_kinds": stored.sink_kinds,
+    })
+}
+
+fn schema(schema: &Schema) -> Value {
+    json!({
+        "description": schema.description, "compatibility": schema.compatibility,
+        "latest_version": schema.latest_version(),
+    })
+}
+
+fn subscription(stored: &Subscription) -> Value {
+    json!({
+        "description": stored.description, "sink_id": stored.sink, "selectors": stored.types, "paused": stored.paused,
+        "receive_events_from_subaccounts": stored.includes_subaccounts, "start": stored.start,
+    })
+}
+
+/// Fields of configurations that hold no secret. A field that is added later is hidden until it stands here.
+const SHOWN: [&str; 8] = [
+    "method",
+    "batch_events",
+    "batch_events_max",
+    "timeout_ms",
+    "signs_as_account",
+    "arn",
+    "role_arn",
+    "user_id_pointer",
+];
+
+/// A sink before and after. Hidden fields are `***`, with a mark where they have changed.
+fn sinks(old: Option<&Sink>, new: Option<&Sink>) -> [Option<Value>; 2] {
+    let fields = |sink: &Sink| json!(sink.config)[sink.config.kind()].take();
+    let earlier = old.map(fields);
+    let shown = |sink: &Sink| {
+        let mut shown = fields(sink);
+        for (name, value) in shown.as_object_mut().into_iter().flatten() {
+            if !SHOWN.contains(&name.as_str()) && !value.is_null() {
+                let has_changed = earlier.as_ref().is_some_and(|earlier| earlier[name] != *value);
+                *value = json!(if has_changed { "*** (changed)" } else { "***" });
+            }
+        }
+        shown["kind"] = json!(sink.config.kind());
+        shown["host"] = json!(host(&sink.config));
+        shown["description"] = json!(sink.description);
+        shown["delivery"] = json!(sink.delivery);
+        shown
+    };
+    [old.map(shown), new.map(shown)]
+}
+
+/// The path of a URL may be its secret.
+fn host(config: &SinkConfig) -> Option<String> {
+    let url = match config {
+        SinkConfig::Webhook(webhook) => &webhook.destination,
+        SinkConfig::Kinesis(kinesis) => kinesis.endpoint_override.as_ref()?,
+        SinkConfig::Segment(segment) => segment.endpoint_override.as_ref()?,
+    };
+    Some(url::Url::parse(url).ok()?.host_str()?.to_owned())
+}

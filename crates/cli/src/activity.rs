@@ -1,0 +1,266 @@
+//! `fanfare attempts`, `errors` and `audit`: the logs of an account, the newest first.
+
+use std::time::Duration;
+
+use clap::Args;
+use fanfare_client::time;
+use fanfare_proto::v1::{self, AttemptOutcome, EventStatus};
+use serde_json::{Map, Value};
+
+use crate::{
+    age::{ago, parse_time},
+    failure::Failure,
+    output::{OutputFields, OutputRecord},
+    page::Limit,
+    session::Session,
+    terminal::say,
+};
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  fanfare attempts --failed --subscription DF...
+  fanfare attempts --event o-7 --source /shop --subscription DF...
+  fanfare attempts --limit 1 -o json      # with the receiver's answer")]
+pub struct AttemptArguments {
+    #[command(flatten)]
+    list: RouteArguments,
+    /// Only of events with this id
+    #[arg(long, value_name = "ID")]
+    event: Option<String>,
+    /// The event's source: also tell what has become of the event
+    #[arg(long, value_name = "URI", requires_all = ["event", "subscription"])]
+    source: Option<String>,
+    /// Only those that failed
+    #[arg(long)]
+    failed: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct RouteArguments {
+    /// Only of this subscription
+    #[arg(long, value_name = "ID")]
+    subscription: Option<String>,
+    /// Only of this sink
+    #[arg(long, value_name = "ID")]
+    sink: Option<String>,
+    #[command(flatten)]
+    range: RangeArguments,
+}
+
+#[derive(Args, Debug)]
+pub struct AuditArguments {
+    /// Only of the object with this id or name; of a key, also the changes that it made
+    name: Option<String>,
+    #[command(flatten)]
+    range: RangeArguments,
+}
+
+#[derive(Args, Debug)]
+struct RangeArguments {
+    /// Only from this time on (RFC 3339)
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<prost_types::Timestamp>,
+    /// Only before this time
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    until: Option<prost_types::Timestamp>,
+    #[command(flatten)]
+    limit: Limit,
+}
+
+impl RangeArguments {
+    fn times(&self) -> v1::TimeRange {
+        v1::TimeRange { start_time: self.since, end_time: self.until }
+    }
+}
+
+pub(crate) async fn attempts(arguments: AttemptArguments, session: &Session) -> Result<(), Failure> {
+    let AttemptArguments { list, event, source, failed } = arguments;
+    let failures = [
+        AttemptOutcome::Retry,
+        AttemptOutcome::Throttled,
+        AttemptOutcome::Rejected,
+        AttemptOutcome::SinkDown,
+    ];
+    let wanted = v1::ListAttemptsRequest {
+        times: Some(list.range.times()),
+        subscription_id: list.subscription.unwrap_or_default(),
+        sink_id: list.sink.unwrap_or_default(),
+        event_id: event.unwrap_or_default(),
+        outcomes: if failed { failures.map(i32::from).into() } else { Vec::new() },
+        ..Default::default()
+    };
+    let client = session.connect().await?;
+    let listed = list.range.limit.collect(async |page_size, page_token| {
+        let request = client.request(v1::ListAttemptsRequest { page_size, page_token, ..wanted.clone() });
+        let page = client.activity().list_attempts(request).await?.into_inner();
+        Ok((page.attempts, page.next_page_token))
+    });
+    let attempts = listed.await.map_err(|status| Failure::from_status("list attempts", &status))?;
+    session.output.list(&attempts)?;
+    let Some(event_source) = source else { return Ok(()) };
+    let request = v1::GetEventStatusRequest {
+        subscription_id: wanted.subscription_id,
+        event_source,
+        event_id: wanted.event_id,
+    };
+    let found = client.activity().get_event_status(client.request(request)).await;
+    let is_listed = failed || attempts.iter().any(|attempt| attempt.outcome() == AttemptOutcome::Delivered);
+    say(
+        match found
+            .map_err(|status| Failure::from_status("get the event's status", &status))?
+            .get_ref()
+            .status()
+        {
+            EventStatus::Delivered if is_listed => "delivered",
+            EventStatus::Delivered => "delivered, attempt not kept",
+            EventStatus::Pending => "pending",
+            EventStatus::DeadLettered => "given up: see `fanfare deadletter list`",
+            EventStatus::NotMatched => "not chosen by the subscription",
+            EventStatus::Unspecified => {
+                "its outcome is not known: it has left the log, or the subscription is newer"
+            }
+        },
+    );
+    Ok(())
+}
+
+pub(crate) async fn errors(arguments: RouteArguments, session: &Session) -> Result<(), Failure> {
+    let client = session.connect().await?;
+    let listed = arguments.range.limit.collect(async |page_size, page_token| {
+        let request = v1::ListErrorsRequest {
+            page_size,
+            page_token,
+            times: Some(arguments.range.times()),
+            subscription_id: arguments.subscription.clone().unwrap_or_default(),
+            sink_id: arguments.sink.clone().unwrap_or_default(),
+        };
+        let page = client.activity().list_errors(client.request(request)).await?.into_inner();
+        Ok((page.errors, page.next_page_token))
+    });
+    session.output.list(&listed.await.map_err(|status| Failure::from_status("list errors", &status))?)
+}
+
+pub(crate) async fn audit(arguments: AuditArguments, session: &Session) -> Result<(), Failure> {
+    let client = session.connect().await?;
+    let listed = arguments.range.limit.collect(async |page_size, page_token| {
+        let (times, name) = (Some(arguments.range.times()), arguments.name.clone().unwrap_or_default());
+        let request = client.request(v1::ListAuditRecordsRequest { page_size, page_token, times, name });
+        let page = client.activity().list_audit_records(request).await?.into_inner();
+        Ok((page.records, page.next_page_token))
+    });
+    session.output.list(&listed.await.map_err(|status| Failure::from_status("list changes", &status))?)
+}
+
+impl OutputRecord for v1::Attempt {
+    const COLUMNS: &'static [&'static str] =
+        &["WHEN", "SUBSCRIPTION", "EVENT", "OUTCOME", "TOOK", "OMITTED", "FAILURE"];
+
+    fn row(&self) -> Vec<String> {
+        let outcome = self.outcome().as_str_name().trim_start_matches("ATTEMPT_OUTCOME_").to_lowercase();
+        vec![
+            ago(self.time.as_ref()),
+            self.subscription_id.clone(),
+            self.event_id.clone(),
+            outcome,
+            format!("{:.1} ms", duration_ms(self)),
+            self.omitted.to_string(),
+            self.failure.clone(),
+        ]
+    }
+
+    fn fields(&self) -> OutputFields {
+        let position = self.position.unwrap_or_default();
+        OutputFields::new()
+            .with("time", &time::text(self.time.as_ref()))
+            .with("subscriptionId", &self.subscription_id)
+            .with("sinkId", &self.sink_id)
+            .with("eventId", &self.event_id)
+            .with("eventSource", &self.event_source)
+            .with("eventType", &self.event_type)
+            .with("partition", &position.partition)
+            .with("offset", &position.offset)
+            .with("appendTime", &time::text(self.append_time.as_ref()))
+            .with("outcome", self.outcome().as_str_name())
+            .with("durationMs", &duration_ms(self))
+            .with("httpStatus", &self.http_status)
+            .with("failure", &self.failure)
+            .with("answer", &self.answer)
+            .with("omitted", &self.omitted)
+    }
+}
+
+fn duration_ms(attempt: &v1::Attempt) -> f64 {
+    Duration::try_from(attempt.duration.unwrap_or_default()).unwrap_or_default().as_micros() as f64 / 1000.0
+}
+
+impl OutputRecord for v1::ErrorRecord {
+    const COLUMNS: &'static [&'static str] = &["WHEN", "LEVEL", "CODE", "COUNT", "SUBSCRIPTION", "MESSAGE"];
+
+    fn row(&self) -> Vec<String> {
+        vec![
+            ago(self.time.as_ref()),
+            if self.warning { "warning" } else { "error" }.to_owned(),
+            self.code.to_string(),
+            self.count.to_string(),
+            self.subscription_id.clone(),
+            self.message.clone(),
+        ]
+    }
+
+    fn fields(&self) -> OutputFields {
+        OutputFields::new()
+            .with("time", &time::text(self.time.as_ref()))
+            .with("subscriptionId", &self.subscription_id)
+            .with("sinkId", &self.sink_id)
+            .with("code", &self.code)
+            .with("warning", &self.warning)
+            .with("message", &self.message)
+            .with("count", &self.count)
+            .with("firstTime", &time::text(self.first_time.as_ref()))
+    }
+}
+
+impl OutputRecord for v1::AuditRecord {
+    const COLUMNS: &'static [&'static str] = &["WHEN", "KEY", "KIND", "NAME", "CHANGE"];
+
+    fn row(&self) -> Vec<String> {
+        let mut change = match (object(&self.before), object(&self.after)) {
+            (None, _) => "created".to_owned(),
+            (_, None) => "deleted".to_owned(),
+            (Some(before), Some(after)) => difference(&before, &after).join(", "),
+        };
+        if self.omitted > 0 {
+            change += &format!(" (after {} changes without a record)", self.omitted);
+        }
+        vec![ago(self.time.as_ref()), self.key_id.clone(), self.kind.clone(), self.name.clone(), change]
+    }
+
+    fn fields(&self) -> OutputFields {
+        OutputFields::new()
+            .with("time", &time::text(self.time.as_ref()))
+            .with("keyId", &self.key_id)
+            .with("keyAccountId", &self.key_account_id)
+            .with("accountId", &self.account_id)
+            .with("kind", &self.kind)
+            .with("name", &self.name)
+            .with("before", &object(&self.before))
+            .with("after", &object(&self.after))
+            .with("omitted", &self.omitted)
+    }
+}
+
+fn object(json: &str) -> Option<Map<String, Value>> {
+    serde_json::from_str(json).ok()
+}
+
+/// The fields that differ, those of inner objects by themselves.
+fn difference(before: &Map<String, Value>, after: &Map<String, Value>) -> Vec<String> {
+    let names = before.keys().chain(after.keys().filter(|name| !before.contains_key(*name)));
+    let changes =
+        names.flat_map(|name| match [before, after].map(|side| side.get(name).unwrap_or(&Value::Null)) {
+            [Value::Object(old), Value::Object(new)] => difference(old, new),
+            [old, new] => Vec::from_iter((old != new).then(|| format!("{name}: {old} -> {new}"))),
+        });
+    changes.collect()
+}

@@ -1,0 +1,70 @@
+//! The outcome of one event for one subscription, from the replicated cursor: also of a delivery whose attempt was not kept.
+
+use fanfare_model::{Event, EventIdHash, Subscription};
+use fanfare_partition::{CursorRecord, Outcome, StoredEvent};
+
+use crate::{
+    DeadLetterError, Delivery,
+    dead_letters::DeadLetterKey,
+    filter::{Filter, FilterRecord},
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventStatus {
+    /// The event is not in the log, the subscription has changed since, or the event may be among those that expired.
+    Unknown,
+    NotMatched,
+    Pending,
+    Delivered,
+    /// A redrive may have delivered it since.
+    DeadLettered,
+}
+
+/// The status of an event of the subscription's own account.
+///
+/// # Errors
+/// If a partition is not on this node, or cannot be read.
+pub async fn event_status(
+    delivery: &Delivery,
+    subscription: &Subscription,
+    id: EventIdHash,
+) -> Result<EventStatus, DeadLetterError> {
+    let Subscription { id: subscription, account, .. } = *subscription;
+    for index in delivery.partitions_of(account, subscription).into_iter().map(|partition| partition.index) {
+        let partition = delivery.partition(index).await?;
+        let Some(event) = partition.find(account, id).await? else { continue };
+        // In this order: an event below an older frontier that a newer cursor lacks is settled.
+        let frontier = partition.positions().borrow().frontier;
+        let Some(attachment) = partition.attachment(subscription) else { break };
+        let Some((counters, cursor)) = partition.progress(subscription) else { break };
+        let filter =
+            attachment.filters.iter().rfind(|filter| filter.from.max(attachment.from) <= event.offset);
+        let Some(filter) = filter.and_then(|filter| FilterRecord::decode(&filter.filter).ok()) else { break };
+        if Filter::without_pins(&filter)
+            .match_type(Event::type_of(&event.bytes).unwrap_or_default())
+            .is_none()
+        {
+            return Ok(EventStatus::NotMatched);
+        }
+        if event.offset >= attachment.matched_to.unwrap_or(frontier)
+            || cursor.is_some_and(|cursor| holds(&cursor, &event))
+        {
+            return Ok(EventStatus::Pending);
+        }
+        let key =
+            DeadLetterKey { subscription, epoch: attachment.epoch, partition: index, offset: event.offset };
+        if delivery.context.dead_letters.reason_of(account, &key).await?.is_some() {
+            return Ok(EventStatus::DeadLettered);
+        }
+        if !counters.settled.iter().any(|(outcome, _)| matches!(outcome, Outcome::Expired(_))) {
+            return Ok(EventStatus::Delivered);
+        }
+    }
+    Ok(EventStatus::Unknown)
+}
+
+fn holds(cursor: &CursorRecord, event: &StoredEvent) -> bool {
+    event.offset >= cursor.read_to
+        || cursor.window.contains(&event.offset)
+        || cursor.parked.iter().any(|parked| parked.key == event.header.key && parked.from <= event.offset)
+}

@@ -1,0 +1,184 @@
+//! Attempts, errors and audit as an account reads them.
+
+use fanfare_proto::v1::activity_service_client::ActivityServiceClient;
+use fanfare_sinks::{Failure, Outcome};
+
+use super::*;
+
+const HOOK: &str = "https://user:hidden@example.com/hidden?token=hidden";
+const ERROR_TYPE: &str = "com.twilio.error-logs.error.logged";
+
+/// Time stands still, so all deliveries are of one second.
+async fn node() -> Node {
+    Node::of(crate::tests::Node::start(NodeOptions { keeps_activity: true, ..NodeOptions::default() }).await)
+}
+
+fn logs(node: &Node, caller: &Caller) -> ActivityServiceClient<Authenticated> {
+    ActivityServiceClient::with_interceptor(node.channel.clone(), Bearer(caller.key.clone()))
+}
+
+async fn until<T>(mut look: impl AsyncFnMut() -> Option<T>) -> T {
+    let mut looks = tokio::time::interval(Duration::from_millis(20));
+    let found = async {
+        loop {
+            looks.tick().await;
+            if let Some(found) = look().await {
+                return found;
+            }
+        }
+    };
+    timeout(DEADLINE, found).await.expect("it happens in time")
+}
+
+/// All pages.
+async fn attempts(node: &Node, caller: &Caller, mut request: v1::ListAttemptsRequest) -> Vec<v1::Attempt> {
+    let mut all = Vec::new();
+    loop {
+        let page = answer(logs(node, caller).list_attempts(request.clone())).await.unwrap();
+        all.extend(page.attempts);
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            return all;
+        }
+    }
+}
+
+async fn status(node: &Node, caller: &Caller, subscription: &str, id: &str) -> v1::EventStatus {
+    let request = v1::GetEventStatusRequest {
+        subscription_id: subscription.to_owned(),
+        event_source: event(id).source,
+        event_id: id.to_owned(),
+    };
+    answer(logs(node, caller).get_event_status(request)).await.unwrap().status()
+}
+
+fn unauthorized() -> Outcome {
+    let why =
+        Failure { answer: Some("who?".into()), ..Failure::new(Failure::HTTP_STATUS, "no").with_status(401) };
+    Outcome::SinkDown { after: None, why }
+}
+
+/// A sink that gives an event up at its first 401.
+async fn strict_sink(caller: &Caller) -> v1::Sink {
+    let delivery =
+        Some(v1::DeliverySettings { profile: v1::DeliveryProfile::Twilio.into(), ..Default::default() });
+    let sink = caller.sink(v1::Sink { delivery, ..webhook(HOOK) }).await.unwrap();
+    assert_eq!(sink.delivery.unwrap().timeout.unwrap().seconds, 5);
+    sink
+}
+
+#[tokio::test]
+async fn failures_are_kept_deliveries_are_sampled_and_each_event_has_a_status() {
+    let node = node().await;
+    let (caller, stranger) = (node.caller("acme").await, node.caller("stranger").await);
+    let id = caller.subscription(choice(&strict_sink(&caller).await, "order.*")).await.unwrap().id;
+    let reaches = async |event: &str, wanted| {
+        until(async || (status(&node, &caller, &id, event).await == wanted).then_some(())).await
+    };
+    for number in 0..12 {
+        node.publish(&caller, "order.paid", &number.to_string()).await;
+        reaches(&number.to_string(), v1::EventStatus::Delivered).await;
+    }
+    node.network.sink(HOOK).fail_next(1, unauthorized());
+    node.publish(&caller, "order.paid", "bad").await;
+    reaches("bad", v1::EventStatus::DeadLettered).await;
+    node.network.sink(HOOK).hang();
+    for (event_type, event, expected) in
+        [("order.paid", "held", v1::EventStatus::Pending), ("other", "other", v1::EventStatus::NotMatched)]
+    {
+        node.publish(&caller, event_type, event).await;
+        assert_eq!(status(&node, &caller, &id, event).await, expected);
+    }
+
+    let any = || v1::ListAttemptsRequest { page_size: 3, ..Default::default() };
+    let all = until(async || Some(attempts(&node, &caller, any()).await).filter(|all| all.len() > 10)).await;
+    assert_eq!(
+        Vec::from_iter(all.iter().map(|one| one.event_id.as_str())).join(" "),
+        "bad 9 8 7 6 5 4 3 2 1 0"
+    );
+    assert_eq!((all[0].http_status, all[0].answer.as_str(), all[0].omitted), (401, "who?", 2));
+    for (request, expected) in [
+        (v1::ListAttemptsRequest { event_id: "9".to_owned(), ..any() }, &all[1..2]),
+        (v1::ListAttemptsRequest { outcomes: vec![v1::AttemptOutcome::Rejected.into()], ..any() }, &all[..1]),
+        (v1::ListAttemptsRequest { subscription_id: id.clone(), ..any() }, &all),
+        (v1::ListAttemptsRequest { sink_id: format!("DG{:032}", 0), ..any() }, &[]),
+        (
+            v1::ListAttemptsRequest {
+                times: Some(v1::TimeRange { start_time: None, end_time: all[10].time }),
+                ..any()
+            },
+            &[],
+        ),
+    ] {
+        assert_eq!(attempts(&node, &caller, request).await, expected);
+    }
+    assert_eq!(attempts(&node, &stranger, any()).await, []);
+    let page_token = answer(logs(&node, &caller).list_attempts(any())).await.unwrap().next_page_token;
+    let foreign =
+        answer(logs(&node, &caller).list_errors(v1::ListErrorsRequest { page_token, ..Default::default() }))
+            .await;
+    assert_eq!(field(&foreign.unwrap_err()), "page_token");
+}
+
+#[tokio::test]
+async fn errors_become_events_but_not_those_of_delivering_an_error_event() {
+    let node = node().await;
+    let caller = node.caller("acme").await;
+    caller.event_type(ERROR_TYPE).await;
+    caller.subscription(choice(&strict_sink(&caller).await, "*")).await.unwrap();
+    node.network.sink(HOOK).fail_next(100, unauthorized());
+    node.publish(&caller, "paid", "1").await;
+    let mut codes = until(async || {
+        let page = answer(logs(&node, &caller).list_errors(v1::ListErrorsRequest::default())).await.unwrap();
+        (page.errors.len() >= 4).then(|| Vec::from_iter(page.errors.iter().map(|error| error.code)))
+    })
+    .await;
+    codes.sort_unstable();
+    assert_eq!(
+        codes,
+        [91300, 91300, 91305, 91305],
+        "refused and given up: the event, and the events about it"
+    );
+    // A later round of the writer has ended when this change is listed.
+    caller.event_type("later").await;
+    answer(logs(&node, &caller).list_audit_records(v1::ListAuditRecordsRequest::default())).await.unwrap();
+    assert_eq!(node.events.positions().borrow().high_watermark.0, 3);
+}
+
+#[tokio::test]
+async fn each_change_is_audited_once_with_its_key_and_without_secrets() {
+    let node = node().await;
+    let (mut caller, stranger) = (node.caller("acme").await, node.caller("stranger").await);
+    let create = v1::CreateSinkRequest { sink: Some(webhook(HOOK)), request_id: "once".to_owned() };
+    answer(caller.sinks.create_sink(create.clone())).await.unwrap();
+    let id = answer(caller.sinks.create_sink(create)).await.unwrap().sink.unwrap().id;
+    answer(
+        caller.sinks.rotate_sink_secret(v1::RotateSinkSecretRequest { id: id.clone(), ..Default::default() }),
+    )
+    .await
+    .unwrap();
+    let delete = v1::DeleteSinkRequest { id: id.clone(), ..Default::default() };
+    answer(caller.sinks.delete_sink(delete.clone())).await.unwrap();
+    answer(caller.sinks.delete_sink(delete)).await.unwrap_err();
+
+    let audit = async |caller| {
+        answer(logs(&node, caller).list_audit_records(v1::ListAuditRecordsRequest::default()))
+            .await
+            .unwrap()
+            .records
+    };
+    let records = audit(&caller).await;
+    let [deleted, rotated, created] = &records[..] else { panic!("{records:?}") };
+    assert!(created.before.is_empty() && deleted.after.is_empty() && created.after == rotated.before);
+    assert!(
+        rotated.after.contains(r#""signing_secret":"*** (changed)""#)
+            && rotated.after.contains("example.com"),
+        "{rotated:?}"
+    );
+    assert!(records.iter().all(|one| one.name == id && one.key_id == caller.tenant.key().to_string()));
+    assert!(
+        ["hidden", "whsec_"].iter().all(|secret| !format!("{records:?}").contains(secret)),
+        "{records:?}"
+    );
+    assert_eq!(audit(&stranger).await, []);
+}
