@@ -38,7 +38,7 @@ pub use fanfare_delivery::{
     DeadLetter, DeadLetterFilter, DeadLetterOrder, EventStatus, ReadError, Redrive, RedriveKind,
     RedriveState, RouteError, State as DeliveryState, SubscriptionStats, Withdrawals,
 };
-pub use fanfare_sinks::ConfigError;
+pub use fanfare_sinks::{ConfigError, Delivery, event_json};
 
 pub use self::{
     accounts::AccountControl,

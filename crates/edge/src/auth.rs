@@ -82,6 +82,16 @@ impl Gate {
         }
     }
 
+    /// As [`Self::caller_of`], for an answer that stays open.
+    pub(crate) async fn stream_caller_of(
+        &self,
+        path: &str,
+        headers: &http::HeaderMap,
+    ) -> Result<StreamCaller, Problem> {
+        let tenant = self.caller_of(path, headers).await?;
+        Ok(StreamCaller { tenant, key_end: key_end(self.authenticator.clone(), tenant).boxed() })
+    }
+
     /// True if the call can be judged by what this node knows: a change that was made through another node may be on its way
     /// here. Publishing need not know the newest changes, as long as its key is known and not stale.
     fn is_current(&self, path: &str, headers: &http::HeaderMap) -> bool {

@@ -1,9 +1,10 @@
-//! Publishing by CloudEvents' HTTP protocol binding: one event in binary or structured mode, or a batch.
+//! Publishing by CloudEvents' HTTP protocol binding: one event in binary or structured mode, or a batch. GET reads.
 //!
 //! Source: <https://github.com/cloudevents/spec>, bindings/http-protocol-binding.md and formats/json-format.md, 1.0.2.
 
 mod answer;
 mod binary;
+mod server_sent;
 mod structured;
 
 use std::{
@@ -12,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use fanfare_ingest::Ingest;
+use fanfare_ingest::{EventReader, Ingest};
 use fanfare_proto::cloudevents::v1::CloudEvent;
 use futures_util::future::{BoxFuture, FutureExt};
 use http::{HeaderMap, Method, Request, Response, header, request::Parts};
@@ -44,6 +45,7 @@ enum Published {
 #[derive(Clone)]
 pub(crate) struct EventGateway {
     pub(crate) ingest: Ingest,
+    pub(crate) reader: EventReader,
     pub(crate) gate: Gate,
 }
 
@@ -53,7 +55,11 @@ impl EventGateway {
         B: Body<Data = Bytes, Error: Into<tower::BoxError>> + Send,
     {
         let (parts, body) = request.into_parts();
-        self.publish(&parts, body).await.unwrap_or_else(|problem| refusal(&problem))
+        let answered = match parts.method {
+            Method::GET => server_sent::read(&self.reader, &self.gate, &parts).await,
+            _ => self.publish(&parts, body).await,
+        };
+        answered.unwrap_or_else(|problem| refusal(&problem))
     }
 
     async fn publish<B>(&self, parts: &Parts, body: B) -> Result<Response<TonicBody>, Problem>

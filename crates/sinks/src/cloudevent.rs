@@ -43,6 +43,16 @@ pub(crate) fn write_json<'a>(out: &mut Vec<u8>, delivery: &'a Delivery) -> Resul
     result.map(|()| event)
 }
 
+/// The event as one JSON object, as sinks send it.
+///
+/// # Errors
+/// If the event cannot be expressed.
+pub fn event_json(delivery: &Delivery) -> Result<Vec<u8>, Failure> {
+    let mut json = Vec::with_capacity(delivery.bytes.len() + OVERHEAD_BYTES);
+    write_json(&mut json, delivery)?;
+    Ok(json)
+}
+
 /// Bytes that [`write_json`] usually needs beyond the stored bytes.
 pub(crate) const OVERHEAD_BYTES: usize = 256;
 

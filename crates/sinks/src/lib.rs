@@ -24,6 +24,7 @@ mod fixture;
 mod tests;
 
 pub use self::{
+    cloudevent::event_json,
     config_error::ConfigError,
     egress::{ConnectionLimits, EgressPolicy, EgressProxy, NetworkStack, ProxyUrlError, Socket},
     factory::Factory,

@@ -42,7 +42,7 @@ fn result(outcome: &PublishOutcome) -> Value {
     }
 }
 
-fn document(problem: &Problem) -> Value {
+pub(super) fn document(problem: &Problem) -> Value {
     let row = problem.row();
     let mut document = json!({ "title": row.reason, "status": row.http_status, "detail": problem.message() });
     if let Detail::Fields(fields) = problem.detail() {

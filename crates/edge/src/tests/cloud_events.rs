@@ -151,3 +151,37 @@ async fn a_wrong_request_is_told_its_field_and_stores_nothing() {
     let high = node.events.iter().map(|events| events.positions().borrow().high_watermark.0).sum::<u64>();
     assert_eq!(high, 0);
 }
+
+#[tokio::test]
+async fn server_sent_events_go_on_behind_the_last_id_and_end_with_their_key() {
+    let node = Node::new().await;
+    let caller = node.caller("acme").await;
+    for id in ["1", "2"] {
+        let event =
+            json!({ "specversion": "1.0", "id": id, "source": "/shop", "type": "paid", "data": { "a": 1 } });
+        assert_eq!(post(&node, &caller.key, &[STRUCTURED], format!("{event:#}")).await.0, StatusCode::OK);
+    }
+    let open = async |key: &str, query: &str| {
+        let request = http::Request::get(format!("/events?{query}"))
+            .header(header::AUTHORIZATION, format!("Bearer {key}"))
+            .header("last-event-id", "0@1");
+        node.channel.clone().oneshot(request.body(TonicBody::empty()).unwrap()).await.unwrap()
+    };
+    let text = async |response: http::Response<TonicBody>| {
+        let body = timeout(DEADLINE, response.into_body().collect()).await.unwrap().unwrap().to_bytes();
+        String::from_utf8(body.into()).unwrap()
+    };
+    let read = text(open(&caller.key, "from=earliest&follow=false").await).await;
+    let events: Vec<Value> = read
+        .lines()
+        .filter_map(|line| line.strip_prefix("data: "))
+        .map(|json| json.parse().unwrap())
+        .collect();
+    assert!(events.len() == 1 && events[0]["id"] == "2" && read.ends_with("id: 0@2\n\n"), "{read}");
+    assert_eq!(open(&caller.key, "from=soon").await.status(), StatusCode::BAD_REQUEST);
+    let publisher = new_key(&node.catalog, caller.tenant.account(), fanfare_catalog::Role::Publisher).await;
+    assert_eq!(open(&publisher, "").await.status(), StatusCode::FORBIDDEN);
+    let following = open(&caller.key, "").await;
+    node.catalog.revoke_key(caller.tenant.account(), caller.tenant.key()).await.unwrap();
+    assert!(text(following).await.contains("KEY_INVALID"));
+}

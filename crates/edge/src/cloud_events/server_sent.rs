@@ -1,0 +1,133 @@
+//! Reading as server-sent events (WHATWG HTML, section 9.2). The id of a message is the position behind it, so a client that
+//! connects again with `Last-Event-ID` misses nothing and gets nothing twice.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+};
+
+use bytes::Bytes;
+use fanfare_control::{Delivery, event_json};
+use fanfare_ingest::{EventPage, EventReader, ReadQuery, StoredEvent};
+use fanfare_model::{Offset, StartAt, Timestamp};
+use futures_util::{StreamExt, stream};
+use http::{HeaderValue, Response, header, request::Parts};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use tonic::body::Body as TonicBody;
+use url::form_urlencoded;
+
+use super::answer;
+use crate::{
+    auth::{Gate, StreamCaller},
+    problem::Problem,
+};
+
+/// The gRPC method with the same effect, whose permission is needed.
+const METHOD: &str = "/fanfare.v1.ReaderService/ReadEvents";
+
+pub(super) async fn read(
+    reader: &EventReader,
+    gate: &Gate,
+    parts: &Parts,
+) -> Result<Response<TonicBody>, Problem> {
+    let StreamCaller { tenant, key_end } = gate.stream_caller_of(METHOD, &parts.headers).await?;
+    let pages = reader.open(tenant, query(parts)?).await?;
+    let messages = stream::unfold(Some((pages, key_end)), async |open| {
+        let (mut pages, mut key_end) = open?;
+        let page = tokio::select! {
+            biased;
+            key_ended = &mut key_end => Err(key_ended),
+            page = pages.next() => page?.map_err(Problem::from),
+        };
+        Some(match page {
+            Ok(page) => (messages(page), Some((pages, key_end))),
+            Err(problem) => (problem_message(&problem) + "\n", None),
+        })
+    });
+    let frames = messages.map(|text| Ok::<_, Infallible>(Frame::data(Bytes::from(text))));
+    let mut response = Response::new(TonicBody::new(StreamBody::new(frames)));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
+}
+
+fn query(parts: &Parts) -> Result<ReadQuery, Problem> {
+    let mut query = ReadQuery {
+        partition: None,
+        start: StartAt::Next,
+        follow: true,
+        types: BTreeSet::new(),
+        limit: None,
+    };
+    for (name, value) in form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()) {
+        let wrong = |problem| Problem::field(&name, problem);
+        match &*name {
+            "type" => drop(query.types.insert(value.into_owned())),
+            "from" => {
+                query.start = start(&value)
+                    .ok_or_else(|| wrong("is none of latest, earliest, a time and PARTITION@OFFSET"))?
+            }
+            "follow" => query.follow = value.parse().map_err(|_| wrong("is neither true nor false"))?,
+            _ => return Err(Problem::field("query", "has an unknown parameter: use type, from and follow")),
+        }
+    }
+    if let Some(last) = parts.headers.get("last-event-id") {
+        let start = last.to_str().ok().and_then(positions);
+        query.start = start.ok_or_else(|| Problem::field("last-event-id", "is no id of this stream"))?;
+    }
+    Ok(query)
+}
+
+fn start(text: &str) -> Option<StartAt> {
+    match (text, text.parse::<jiff::Timestamp>()) {
+        ("latest", _) => Some(StartAt::Next),
+        ("earliest", _) => Some(StartAt::Earliest),
+        (_, Ok(time)) => Some(StartAt::Time(Timestamp(time.as_millisecond().try_into().ok()?))),
+        (_, Err(_)) => positions(text),
+    }
+}
+
+fn positions(text: &str) -> Option<StartAt> {
+    let position = |text: &str| {
+        let (partition, offset) = text.split_once('@')?;
+        Some((partition.parse().ok()?, Offset(offset.parse().ok()?)))
+    };
+    text.split(',').map(position).collect::<Option<_>>().map(StartAt::Offsets)
+}
+
+/// A page without events moves the client's position, and keeps proxies from closing the connection.
+fn messages(page: EventPage) -> String {
+    let EventPage { partition, events, mut next } = page;
+    if events.is_empty() {
+        return id_line(&next);
+    }
+    let message = |event: StoredEvent| {
+        let StoredEvent { offset, append_time, header, bytes } = event;
+        next.insert(partition, offset.plus(1));
+        let data = match event_json(&Delivery {
+            bytes,
+            offset,
+            partition,
+            key: header.key,
+            append_time,
+            dataschema: None,
+        }) {
+            // JSON has line breaks only as white space.
+            Ok(json) => format!("data: {}\n", String::from_utf8_lossy(&json).replace(['\r', '\n'], " ")),
+            Err(why) => problem_message(&Problem::field("event", why.message)),
+        };
+        data + &id_line(&next)
+    };
+    events.into_iter().map(message).collect()
+}
+
+/// Ends a message.
+fn id_line(next: &BTreeMap<u16, Offset>) -> String {
+    let positions = next.iter().map(|(partition, offset)| format!("{partition}@{offset}"));
+    format!("id: {}\n\n", Vec::from_iter(positions).join(","))
+}
+
+fn problem_message(problem: &Problem) -> String {
+    format!("event: problem\ndata: {}\n", answer::document(problem))
+}
