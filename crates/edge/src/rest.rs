@@ -61,6 +61,7 @@ impl Gateway {
         let (parts, body) = request.into_parts();
         let answered = match parts.uri.path().strip_prefix("/schemas/") {
             Some(path) => schemas::document(&self.control, path),
+            None if parts.uri.path() == "/v1/openapi.json" => Ok(RestAnswer::verbatim(operations::OPENAPI)),
             None => self.carry_out(&parts, body).await,
         };
         answered.map_or_else(RestError::into_response, RestAnswer::into_response)

@@ -10,6 +10,9 @@ use super::{
     event_types, schemas, sinks, subscribed_events, subscriptions,
 };
 
+/// Describes these operations and `/events`, for anybody.
+pub(super) const OPENAPI: &str = include_str!("openapi.json");
+
 type CarryOut = fn(&Call) -> BoxFuture<'_, Result<RestAnswer, RestError>>;
 
 pub(super) struct RestOperation {
@@ -129,6 +132,17 @@ mod tests {
             assert!(names(Method::GET, path).is_err(), "{path}");
         }
         assert!(names(Method::PUT, "/v1/Sinks").is_err());
+    }
+
+    #[test]
+    fn the_openapi_document_has_every_operation() {
+        let document: serde_json::Value = OPENAPI.parse().unwrap();
+        for RestOperation { verb, route, .. } in OPERATIONS {
+            assert!(
+                document["paths"][format!("/v1/{route}")][verb.to_lowercase()].is_object(),
+                "{verb} {route}"
+            );
+        }
     }
 
     #[test]

@@ -58,8 +58,10 @@ pub(super) fn answer<T, K: FromStr + Display + Ord>(
     let mut rest =
         items.into_iter().filter(|item| after.as_ref().is_none_or(|after| item.key > *after)).peekable();
     let items: Vec<_> = rest.by_ref().take(size as usize).collect();
-    let next =
-        rest.peek().and_then(|_| items.last()).map(|last| link(page + 1, &list.token(Some(&last.key))));
+    let next = rest
+        .peek()
+        .and_then(|_| items.last())
+        .map(|last| link(page.saturating_add(1), &list.token(Some(&last.key))));
     let documents: Vec<_> = items.iter().map(|item| document(&item.item)).collect();
     Ok(RestAnswer::found(&json!({
         key: documents,
