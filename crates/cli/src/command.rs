@@ -12,7 +12,7 @@ use crate::{
     page::Limit,
     publish, schema,
     session::{GlobalOptions, Session},
-    sink, status, subscription,
+    sink, status, subscription, trigger,
 };
 
 /// Commands of a client. The binary adds those that run a node.
@@ -40,6 +40,12 @@ pub enum NodeCommand {
     Health,
     /// Publish events: one from the command line or a file, or one per line of stdin
     Publish(publish::PublishArguments),
+    /// Publish one event with data that is made of its schema, or taken from its `examples`
+    Trigger {
+        /// Event type, such as com.acme.order.paid
+        #[arg(value_name = "TYPE")]
+        event_type: String,
+    },
     /// Show new events, or forward them to a server under development
     Listen(listen::ListenArguments),
     /// Follow or find events
@@ -102,6 +108,7 @@ async fn dispatch(command: NodeCommand, session: &Session) -> Result<(), Failure
         NodeCommand::Status(limit) => status::run(&limit, session).await,
         NodeCommand::Health => health::run(session).await,
         NodeCommand::Publish(arguments) => Box::pin(publish::run(arguments, session)).await,
+        NodeCommand::Trigger { event_type } => Box::pin(trigger::run(event_type, session)).await,
         NodeCommand::Listen(arguments) => Box::pin(listen::run(arguments, session)).await,
         NodeCommand::Event(command) => event::run(command, session).await,
         NodeCommand::Type(command) => event_type::run(command, session).await,

@@ -144,7 +144,7 @@ async fn create(arguments: CreateEventTypeArguments, session: &Session) -> Resul
     session.output.record(&created.event_type.ok_or_else(|| Failure::incomplete(&attempted))?)
 }
 
-async fn fetch(name: &str, session: &Session) -> Result<v1::EventType, Failure> {
+pub(crate) async fn fetch(name: &str, session: &Session) -> Result<v1::EventType, Failure> {
     let attempted = format!("get event type {name}");
     let request = v1::GetEventTypeRequest { name: name.to_owned() };
     let found = session

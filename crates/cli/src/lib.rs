@@ -16,6 +16,7 @@ mod context_command;
 mod bench;
 mod listen;
 mod publish;
+mod trigger;
 
 mod account;
 mod activity;

@@ -31,6 +31,7 @@ use crate::{
     output::{Output, OutputFields},
     session::Session,
     signature::{Secret, message_id},
+    start::StartArgument,
     terminal::say,
 };
 
@@ -50,6 +51,9 @@ pub struct ListenArguments {
     /// POST each event, signed, to this URL; http:// may be left out
     #[arg(long, value_name = "URL", value_parser = forward_target)]
     forward_to: Option<Url>,
+    /// Send earlier events again first: from earliest, a time (RFC 3339), or a position as PARTITION@OFFSET
+    #[arg(long, value_name = "START", default_value = "latest")]
+    from: StartArgument,
 }
 
 pub(crate) async fn run(arguments: ListenArguments, session: &Session) -> Result<(), Failure> {
@@ -63,6 +67,7 @@ pub(crate) async fn run(arguments: ListenArguments, session: &Session) -> Result
     check_types(&client, &arguments.types).await?;
     let request = v1::ReadEventsRequest {
         follow: true,
+        start: Some(arguments.from.0),
         types: arguments.types.clone(),
         ..v1::ReadEventsRequest::default()
     };

@@ -26,7 +26,7 @@ const INPUT_BYTES_MAX: u64 = 4 << 20;
 /// A wait for the node that is over sooner is not worth a word.
 const SHORT_WAIT: Duration = Duration::from_millis(300);
 
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 #[command(after_help = "\
 Examples:
   fanfare publish com.acme.order.paid '{\"total\": 42}' --subject order-7
@@ -61,6 +61,12 @@ pub struct PublishArguments {
     /// Events per second, with --count or stdin [default: as fast as they are committed]
     #[arg(long, value_name = "PER-SECOND", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
+}
+
+impl PublishArguments {
+    pub(crate) fn of_one(event_type: String, data: String) -> Self {
+        Self { event_type, data: Some(data), source: DEFAULT_SOURCE.to_owned(), ..Self::default() }
+    }
 }
 
 pub(crate) async fn run(arguments: PublishArguments, session: &Session) -> Result<(), Failure> {
