@@ -1,93 +1,17 @@
 """Twilio's own Python library against a node: nothing is changed but the base URL."""
 
-import contextlib
 import datetime
-import http.server
 import json
-import os
-import pathlib
-import socket
-import subprocess
-import tempfile
-import threading
-import time
 import unittest
 import urllib.request
 
 from twilio.base.exceptions import TwilioRestException
 from twilio.request_validator import RequestValidator
-from twilio.rest import Client
 
-PROGRAM = os.environ["FANFARE_BINARY"]
-DEADLINE_SECONDS = 60
+from harness import Node, Receiver
+
 HOOK = {"destination": "https://example.com/hook?id=1", "method": "POST", "batch_events": False}
 SCHEMA = {"type": "object", "properties": {"total": {"type": "number"}}}
-
-
-def free_port():
-    with socket.socket() as port:
-        port.bind(("127.0.0.1", 0))
-        return port.getsockname()[1]
-
-
-class Receiver(http.server.BaseHTTPRequestHandler):
-    """Takes events at `/take`, and nowhere else."""
-
-    taken = []
-    signed = []
-
-    def do_POST(self):
-        body = self.rfile.read(int(self.headers["content-length"])).decode()
-        is_taken = self.path.startswith("/take")
-        if is_taken:
-            self.taken.append(json.loads(body))
-            self.signed.append((self.path, body, self.headers["x-twilio-signature"]))
-        self.send_response(200 if is_taken else 500)
-        self.send_header("content-length", "0")
-        self.end_headers()
-
-    def log_message(self, *_):
-        pass
-
-
-@contextlib.contextmanager
-def receiver():
-    """The address of a receiver on loopback."""
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}"
-        server.shutdown()
-
-
-def is_open(port):
-    with socket.socket() as client:
-        return client.connect_ex(("127.0.0.1", port)) == 0
-
-
-@contextlib.contextmanager
-def node(folder):
-    """A node on loopback: gives its port, and the key of its first account."""
-    port = free_port()
-    settings = {
-        "FANFARE_LISTEN__GRPC": f"127.0.0.1:{port}",
-        "FANFARE_LISTEN__ADMIN": "",
-        "FANFARE_DELIVERY__ALLOW_HTTP": "true",
-        "FANFARE_DELIVERY__ALLOW_CIDRS": '["127.0.0.1/32"]',
-    }
-    data = folder / "data"
-    made = subprocess.run(
-        [PROGRAM, "init", "--data-dir", data, "-o", "json"], env={**os.environ, **settings}, check=True, capture_output=True
-    )
-    served = subprocess.Popen([PROGRAM, "serve", "--data-dir", data], env={**os.environ, **settings})
-    try:
-        deadline = time.monotonic() + DEADLINE_SECONDS
-        while not is_open(port):
-            assert served.poll() is None and time.monotonic() < deadline, "the node does not serve"
-            time.sleep(0.05)
-        yield port, json.loads(made.stdout)
-    finally:
-        served.terminate()
-        served.wait(DEADLINE_SECONDS)
 
 
 class TwilioLibrary(unittest.TestCase):
@@ -95,23 +19,12 @@ class TwilioLibrary(unittest.TestCase):
 
     @classmethod
     def setUpClass(cls):
-        folder = pathlib.Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
-        port, made = cls.enterClassContext(node(folder))
-        cls.url, cls.key = f"http://127.0.0.1:{port}", made["key"]
-        cls.client = Client(made["account"], cls.key)
-        cls.client.events.base_url = cls.url
-        cls.events = cls.client.events.v1
+        cls.node = cls.enterClassContext(Node())
+        cls.events, cls.fanfare, folder = cls.node.twilio(), cls.node.fanfare, cls.node.folder
         (folder / "schema.json").write_text(json.dumps(SCHEMA))
         cls.fanfare("schema", "create", "Order.Paid", "--file", folder / "schema.json")
         for name in ["com.acme.order.paid", "com.acme.order.sent"]:
             cls.fanfare("type", "create", name, "--schema", "Order.Paid")
-
-    @classmethod
-    def fanfare(cls, *arguments):
-        """The output of a command, as JSON."""
-        environment = {**os.environ, "FANFARE_ADDR": cls.url, "FANFARE_KEY": cls.key}
-        command = [PROGRAM, *arguments, "-o", "json"]
-        return json.loads(subprocess.run(command, env=environment, check=True, capture_output=True).stdout or "null")
 
     def refused(self, status, code, call):
         with self.assertRaises(TwilioRestException) as raised:
@@ -144,13 +57,13 @@ class TwilioLibrary(unittest.TestCase):
 
     def test_a_sink_is_tried_out(self):
         made = []
-        with receiver() as address:
+        with Receiver() as receiver:
             for path in ["take", "refuse"]:
-                hook = {"destination": f"{address}/{path}"}
+                hook = {"destination": f"{receiver.url}/{path}"}
                 made.append(self.events.sinks.create(path, hook, "webhook").sid)
             taking, refusing = map(self.events.sinks, made)
             self.assertEqual(taking.sink_test.create().result, "submitted")
-            event = Receiver.taken[-1]
+            event = json.loads(receiver.next().body)
             self.assertEqual(event["type"], "com.twilio.eventstreams.test-event")
             self.assertEqual(taking.sink_validate.create(test_id=event["data"]["test_id"]).result, "valid")
             self.refused(400, 93101, refusing.sink_test.create)
@@ -161,27 +74,49 @@ class TwilioLibrary(unittest.TestCase):
         account = self.fanfare("account", "create", "signing")["id"]
         create = ["key", "create", "--role", "admin", "--signs-webhooks"]
         made = self.fanfare(*create, "--account", account)
-        client = Client(account, made["key"])
-        client.events.base_url = self.url
-        with receiver() as address:
-            sink = client.events.v1.sinks.create("Signed", {"destination": f"{address}/take?of=mine"}, "webhook")
-            one = client.events.v1.sinks(sink.sid)
-            one.sink_test.create()
-            path, body, signature = Receiver.signed[-1]
-            is_valid = RequestValidator(made["key"]).validate
-            self.assertTrue(is_valid(address + path, body, signature))
-            self.assertFalse(is_valid(address + path, body + " ", signature))
+        sinks = self.node.twilio(account, made["key"]).sinks
+        with Receiver() as receiver:
+
+            def is_valid(token, request, added=""):
+                url, signature = receiver.url + request.path, request.headers["x-twilio-signature"]
+                return RequestValidator(token).validate(url, request.body + added or {}, signature)
+
+            for method in ["GET", "POST"]:
+                sid = sinks.create("Signed", {"destination": f"{receiver.url}/take?of=mine", "method": method}, "webhook").sid
+                sinks(sid).sink_test.create()
+                request = receiver.next()
+                self.assertTrue(is_valid(made["key"], request))
+            self.assertFalse(is_valid(made["key"], request, added=" "))
             # Until the old token ends, receivers have time to learn the new one.
             rotated = self.fanfare("key", "rotate", made["id"])
-            one.sink_test.create()
-            self.assertTrue(is_valid(address + Receiver.signed[-1][0], *Receiver.signed[-1][1:]))
+            sinks(sid).sink_test.create()
+            self.assertTrue(is_valid(made["key"], receiver.next()))
             self.fanfare("key", "revoke", made["id"])
-            one = Client(account, rotated["key"]).events
-            one.base_url = self.url
-            one.v1.sinks(sink.sid).sink_test.create()
-            path, body, signature = Receiver.signed[-1]
-            self.assertFalse(is_valid(address + path, body, signature))
-            self.assertTrue(RequestValidator(rotated["key"]).validate(address + path, body, signature))
+            self.node.twilio(account, rotated["key"]).sinks(sid).sink_test.create()
+            request = receiver.next()
+            self.assertFalse(is_valid(made["key"], request))
+            self.assertTrue(is_valid(rotated["key"], request))
+
+    def test_an_error_arrives_as_an_event_of_its_schema(self):
+        sent, logged = "com.twilio.messaging.message.sent", "com.twilio.error-logs.error.logged"
+        self.fanfare("type", "load-twilio")
+        account = self.fanfare("account", "create", "failing")["id"]
+        key = self.fanfare("key", "create", "--role", "admin", "--account", account)["key"]
+        events = self.node.twilio(account, key)
+        with Receiver() as failing, Receiver() as alarmed:
+            for url, name in [(alarmed.url, logged), (f"{failing.url}/refuse", sent)]:
+                sink = events.sinks.create("A hook", {"destination": url}, "webhook")
+                events.subscriptions.create(name, sink.sid, [{"type": name, "schema_version": 2}])
+            self.fanfare("trigger", sent, key=key)
+            data = json.loads(alarmed.next().body)["data"]
+            self.assertEqual((data["error_code"], data["account_sid"], data["service_sid"]), ("91306", account, sink.sid))
+
+    def test_a_subaccount_has_a_hundred_sinks_of_its_own(self):
+        account = self.fanfare("account", "create", "child", "--parent", self.node.account)["id"]
+        sinks = self.node.twilio(account, self.fanfare("key", "create", "--role", "admin", "--account", account)["key"]).sinks
+        made = [sinks.create("One of many", HOOK, "webhook") for _ in range(100)]
+        self.refused(400, 91003, lambda: sinks.create("Too many", HOOK, "webhook"))
+        self.refused(404, 91001, self.events.sinks(made[0].sid).fetch)
 
     def test_pages_are_followed(self):
         made = {self.events.sinks.create("One of many", HOOK, "webhook").sid for _ in range(7)}
@@ -208,14 +143,7 @@ class TwilioLibrary(unittest.TestCase):
         self.refused(404, 91102, one.fetch)
 
     def test_a_key_is_a_user_too(self):
-        identifier, secret = self.key.split("_")[-2:]
-        client = Client(f"SK{identifier}", secret)
-        client.events.base_url = self.url
-        self.assertEqual(client.events.v1.sinks.list(limit=1), self.events.sinks.list(limit=1))
-        stranger = Client(f"SK{identifier}", "0" * 64)
-        stranger.events.base_url = self.url
-        self.refused(401, 20003, stranger.events.v1.event_types("com.acme.order.paid").fetch)
-
-
-if __name__ == "__main__":
-    unittest.main()
+        identifier, secret = self.node.key.split("_")[-2:]
+        self.assertEqual(self.node.twilio(f"SK{identifier}", secret).sinks.list(limit=1), self.events.sinks.list(limit=1))
+        stranger = self.node.twilio(f"SK{identifier}", "0" * 64)
+        self.refused(401, 20003, stranger.event_types("com.acme.order.paid").fetch)

@@ -1,0 +1,57 @@
+"""No secret stands in a file, a log line or an answer, in whatever encoding."""
+
+import base64
+import json
+import os
+import tempfile
+import unittest
+import urllib.parse
+
+from harness import LOOPBACK, Node, Receiver, eventually
+
+
+def encodings(secret):
+    raw = secret.encode()
+    yield from [raw, raw.hex().encode(), urllib.parse.quote(secret, safe="").encode(), json.dumps(secret)[1:-1].encode()]
+    # The first and the last group depend on the neighbours.
+    yield from (base64.b64encode(b"." * shift + raw)[4:-4] for shift in range(3))
+
+
+class Leaks(unittest.TestCase):
+    def leaks(self, settings):
+        """The names of the secrets that are found, each with its place."""
+        names = ["password", "parameter", "header", "token", "write key", "external id"]
+        secrets = {name: f"{os.urandom(12).hex()}+{os.urandom(4).hex()}" for name in names}
+        with Receiver() as receiver, Node({**LOOPBACK, "FANFARE_TELEMETRY__LOG": "trace", **settings}) as node:
+            secrets["auth token"] = node.fanfare("key", "create", "--role", "admin", "--signs-webhooks")["key"][-64:]
+            url = f"http://user:{secrets['password']}@127.0.0.1:{receiver.server_port}/refuse?key={secrets['parameter']}"
+            create = ["sink", "create", "webhook", "--url", url, "--header", f"x-key: {secrets['header']}"]
+            webhook = node.fanfare(*create, "--twilio-auth-token", secrets["token"])
+            secrets["signing secret"] = webhook["webhook"]["signingSecret"]
+            secrets["rotated secret"] = node.fanfare("sink", "rotate-secret", webhook["id"])["webhook"]["signingSecret"]
+            segment = node.fanfare("sink", "create", "segment", "--write-key", secrets["write key"], "--endpoint", receiver.url)
+            stream, role = "arn:aws:kinesis:us-east-1:123456789012:stream/a", "arn:aws:iam::123456789012:role/a"
+            node.fanfare("sink", "create", "kinesis", "--arn", stream, "--role-arn", role, "--external-id", secrets["external id"])
+            node.fanfare("type", "create", "paid")
+            for sink in webhook, segment:
+                node.fanfare("subscription", "create", "--sink", sink["id"], "--type", "paid")
+            node.fanfare("trigger", "paid")
+            eventually(lambda: node.fanfare("errors") and node.fanfare("attempts", "--sink", segment["id"]))
+            commands = ["sink list", "key list", "status", "attempts", "errors", "audit"]
+            places = {command: node.run(*command.split()).stdout.encode() for command in commands}
+            places["REST"] = repr([sink.sink_configuration for sink in node.twilio().sinks.list()]).encode()
+            self.assertTrue(all(places.values()))
+            node.stop()
+            places.update((str(path), path.read_bytes().rstrip(b"\0")) for path in node.folder.rglob("*") if path.is_file())
+        forms = [(name, form) for name, secret in secrets.items() for form in encodings(secret)]
+        return {(name, place) for name, form in forms for place, text in places.items() if form in text}
+
+    def test_an_encrypted_node_shows_no_secret_anywhere(self):
+        with tempfile.NamedTemporaryFile(buffering=0) as keys:
+            keys.write(base64.b64encode(os.urandom(32)))
+            self.assertEqual(self.leaks({"FANFARE_NODE__ENCRYPTION_KEYS_FILE": keys.name}), set())
+
+    def test_without_a_key_each_secret_is_found_and_in_the_catalog_alone(self):
+        found = self.leaks({})
+        self.assertEqual(len({name for name, _ in found}), 9)
+        self.assertEqual({place for _, place in found if "catalog" not in place}, set())

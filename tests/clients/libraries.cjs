@@ -1,0 +1,106 @@
+// Twilio's and CloudEvents' libraries for Node.js against a node that has Twilio's types. `libraries.py` starts it.
+const assert = require("node:assert/strict");
+const { once } = require("node:events");
+const http = require("node:http");
+const { text } = require("node:stream/consumers");
+const { after, before, test } = require("node:test");
+const { CloudEvent, HTTP } = require("cloudevents");
+const twilio = require("twilio");
+
+const { NODE_URL, ACCOUNT, TOKEN } = process.env;
+const [SENT, FAILED] = ["com.twilio.messaging.message.sent", "com.twilio.messaging.message.failed"];
+const authorization = `Basic ${btoa(`${ACCOUNT}:${TOKEN}`)}`;
+
+function eventsOf(token) {
+  const client = twilio(ACCOUNT, token);
+  client.events.baseUrl = NODE_URL;
+  return client.events.v1;
+}
+const events = eventsOf(TOKEN);
+const receiver = http.createServer(async (request, response) => {
+  receiver.emit("taken", request, await text(request));
+  response.end();
+});
+const origin = () => `http://127.0.0.1:${receiver.address().port}`;
+const sink = (sinkType = "webhook", sinkConfiguration = { destination: `${origin()}/hook` }) =>
+  events.sinks.create({ description: "A sink", sinkType, sinkConfiguration });
+const subscribe = (sinkSid, ...types) =>
+  events.subscriptions.create({ description: "Messages", sinkSid, types: types.map((type) => ({ type })) });
+const refused = (status, code, call) => assert.rejects(call, { status, code });
+
+before(() => once(receiver.listen(0, "127.0.0.1").unref(), "listening"));
+after(() => receiver.close());
+
+test("types and schemas", async () => {
+  const schemaId = (await events.eventTypes(SENT).fetch()).schemaId;
+  assert.equal((await events.eventTypes.list({ schemaId, pageSize: 2 })).length, 5);
+  assert.equal((await events.schemas(schemaId).fetch()).latestVersion, 7);
+  assert.equal((await events.schemas(schemaId).versions.list({ limit: 2000 })).length, 7);
+  const { raw } = await events.schemas(schemaId).versions(4).fetch();
+  assert.ok((await (await fetch(raw)).json()).properties.messageSid);
+  await refused(404, 91104, events.eventTypes("none").fetch());
+  await refused(404, 20404, events.schemas("None").fetch());
+  await refused(401, 20003, eventsOf("wrong").eventTypes(SENT).fetch());
+});
+
+test("sinks", async () => {
+  const { sid } = await sink();
+  assert.equal((await events.sinks(sid).update({ description: "Renamed" })).description, "Renamed");
+  assert.equal((await events.sinks(sid).fetch()).sinkConfiguration.method, "post");
+  assert.deepEqual((await events.sinks.list({ inUse: false })).map((one) => one.sid), [sid]);
+  const [[request, body]] = await Promise.all([once(receiver, "taken"), events.sinks(sid).sinkTest.create()]);
+  assert.ok(twilio.validateRequestWithBody(TOKEN, request.headers["x-twilio-signature"], origin() + request.url, body));
+  assert.equal((await events.sinks(sid).sinkValidate.create({ testId: JSON.parse(body).data.test_id })).result, "valid");
+  assert.ok(await events.sinks(sid).remove());
+  await refused(404, 91001, events.sinks(sid).fetch());
+  await refused(400, 91006, events.sinks("DG1").fetch());
+  await refused(400, 91000, sink("email", { to: "someone@example.com" }));
+  const segment = await sink("segment", { write_key: "key" });
+  await refused(400, 91101, subscribe(segment.sid, "com.twilio.error-logs.error.logged"));
+});
+
+test("subscriptions, and CloudEvents in both modes", async () => {
+  const sinkSid = (await sink()).sid;
+  await refused(400, 91103, subscribe(sinkSid));
+  await refused(400, 91101, subscribe(sinkSid, SENT, SENT));
+  await refused(400, 91104, subscribe(sinkSid, "none"));
+  const one = events.subscriptions((await subscribe(sinkSid, SENT)).sid);
+  await one.update({ description: "Renamed" });
+  assert.equal((await one.fetch()).description, "Renamed");
+  assert.equal((await events.subscriptions.list({ sinkSid })).length, 1);
+  assert.equal((await one.subscribedEvents.create({ type: FAILED })).schemaVersion, 7);
+  await one.subscribedEvents(FAILED).update({ schemaVersion: 3 });
+  assert.equal((await one.subscribedEvents(FAILED).fetch()).schemaVersion, 3);
+  assert.ok(await one.subscribedEvents(FAILED).remove());
+  assert.equal((await one.subscribedEvents.list()).length, 1);
+  for (const mode of [HTTP.binary, HTTP.structured]) {
+    const data = { messageSid: "SM1", from: "+1", to: "+2", messageStatus: "SENT" };
+    const event = new CloudEvent({ type: SENT, source: "/messages", data });
+    const [{ headers, body }, taken] = [mode(event), once(receiver, "taken")];
+    assert.equal((await fetch(`${NODE_URL}/events`, { method: "POST", headers: { ...headers, authorization }, body })).status, 200);
+    // The timer also keeps the process alive, which the receiver does not.
+    const deadline = setTimeout(() => receiver.emit("error", new Error("no event arrived")), 60_000);
+    const arrived = new CloudEvent(JSON.parse((await taken)[1]));
+    clearTimeout(deadline);
+    assert.deepEqual([arrived.id, arrived.data], [event.id, data]);
+  }
+  assert.ok(await one.remove());
+  await refused(404, 91102, one.fetch());
+});
+
+test("the calls of n8n's trigger", async () => {
+  const call = async (method, path, form) => {
+    const body = form && new URLSearchParams(form);
+    const response = await fetch(`${NODE_URL}/v1/${path}`, { method, headers: { authorization }, body });
+    return response.status === 204 ? null : response.json();
+  };
+  const destination = `${origin()}/webhook/7F3a/webhook`;
+  assert.ok((await call("GET", "Types?PageSize=200")).types.some(({ type }) => type === SENT));
+  const SinkConfiguration = `{ "destination": "${destination}", "method": "POST" }`;
+  const { sid } = await call("POST", "Sinks", { Description: "n8n", SinkConfiguration, SinkType: "webhook" });
+  const made = await call("POST", "Subscriptions", { Description: "n8n", Types: `{ "type": "${SENT}" }`, SinkSid: sid });
+  assert.equal((await call("GET", "Sinks")).sinks.find((one) => one.sink_configuration.destination === destination).sid, sid);
+  // n8n deletes the sink first, which Twilio refuses too.
+  assert.equal((await call("DELETE", `Sinks/${sid}`)).code, 91007);
+  assert.equal(await call("DELETE", `Subscriptions/${made.sid}`), null);
+});
