@@ -92,8 +92,8 @@ const WIDE_STRUCTS: &[(&str, &str, usize)] = &[
 /// Types with more impl lines than [`IMPL_LINES_MAX`], as (crate, type, lines), in steps of 50.
 const LONG_IMPLS: &[(&str, &str, usize)] = &[
     ("catalog", "Catalog", 550),
-    ("catalog", "Draft", 650),
-    ("control", "Control", 650),
+    ("catalog", "Draft", 550),
+    ("control", "Control", 600),
     ("edge", "ControlServices", 600),
     ("delivery", "PartitionLeader", 700),
     ("delivery", "SubscriptionState", 1000),

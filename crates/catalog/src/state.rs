@@ -18,8 +18,10 @@ use std::sync::Arc;
 use fanfare_log::Position;
 use fanfare_model::{AccountId, Sink, Subscription, Timestamp};
 
+use self::brokers::ClusterDraft;
 use crate::{
-    Account, AccountView, ApiKey, Broker, ChangeError, EventType, ObjectKind, Schema, SchemaSettings, View,
+    Account, AccountView, ApiKey, Broker, ChangeError, ClusterChange, EventType, ObjectKind, Schema,
+    SchemaSettings, View,
     command::{Change, Command, CommandError, Conditions},
 };
 
@@ -178,17 +180,35 @@ impl Draft<'_> {
             Change::PauseSubscription { account, id } => self.pause(account, id),
             Change::ResumeSubscription { account, id } => self.resume(account, id),
             Change::SeekSubscription { account, id, start } => subscriptions::seek(self, account, id, start),
-            Change::RegisterBroker(broker) => self.register_broker(broker),
-            Change::ReplaceBroker { broker, address } => self.replace_broker(broker, address),
+            Change::RegisterBroker(broker) => self.cluster().register_broker(broker),
+            Change::ReplaceBroker { broker, address } => self.cluster().replace_broker(broker, address),
             Change::ReplaceReplica { partition, broker, lost } => {
-                self.replace_replica(partition, broker, lost)
+                self.cluster().replace_replica(partition, broker, lost)
             }
-            Change::JoinBroker { broker, incarnation } => self.join_broker(broker, incarnation),
-            Change::AssignReplicas { broker, partitions } => self.assign_replicas(broker, partitions),
-            Change::RemoveReplicas { broker, partitions } => self.remove_replicas(broker, partitions),
+            Change::JoinBroker { broker, incarnation } => self.cluster().join_broker(broker, incarnation),
+            Change::AssignReplicas { broker, partitions } => {
+                self.cluster().assign_replicas(broker, partitions)
+            }
+            Change::RemoveReplicas { broker, partitions } => {
+                self.cluster().remove_replicas(broker, partitions)
+            }
             Change::AuditWritten(written) => Ok(audit::forget(self, written)),
-            Change::SetLimits(limits) => self.set_limits(limits),
-            Change::Cluster(change) => self.change_cluster(change),
+            Change::SetLimits(limits) => self.cluster().set_limits(limits),
+            Change::Cluster(change) => {
+                if let ClusterChange::OwnLimits { account, .. } = change {
+                    self.account(account)?;
+                }
+                self.cluster().change_cluster(change)
+            }
+        }
+    }
+
+    fn cluster(&mut self) -> ClusterDraft<'_> {
+        ClusterDraft {
+            now: self.now,
+            index: self.index,
+            cluster: &mut self.view.cluster,
+            changed: &mut self.changed,
         }
     }
 

@@ -215,7 +215,7 @@ async fn place_missing(parts: &ReplicasParts) -> Result<u32, ChangeError> {
         parts.streams.iter().filter(|stream| stream.stream.format_version() <= cluster.format_version);
     let streams: Vec<_> = known.map(|stream| (stream.stream, stream.partitions)).collect();
     for (broker, partitions) in placement::missing(&cluster, &streams, parts.replication) {
-        parts.catalog.assign_replicas(broker, partitions).await?;
+        parts.catalog.assignment().assign_replicas(broker, partitions).await?;
     }
     Ok(cluster.format_version)
 }
@@ -303,7 +303,7 @@ impl Keeper {
             if is_to_be_replaced(&open.partition).await {
                 is_whole = false;
                 let id = open.id;
-                match self.parts.catalog.replace_replica(*partition, id).await {
+                match self.parts.catalog.assignment().replace_replica(*partition, id).await {
                     Ok(()) => {
                         tracing::warn!(%partition, %id, "a replica is damaged; another takes its place and is filled from the other nodes");
                     }

@@ -43,7 +43,7 @@ pub use fanfare_sinks::{ConfigError, Delivery, event_json};
 pub use self::{
     accounts::AccountControl,
     activity::{ActivityList, RouteFilter},
-    api_keys::{ApiKeySettings, CreatedApiKey},
+    api_keys::{ApiKeyControl, ApiKeySettings, CreatedApiKey},
     authenticator::Authenticator,
     control::Control,
     dead_letters::{DeadLetterFilterSettings, DeadLetterSettings},

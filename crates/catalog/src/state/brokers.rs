@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use fanfare_environment::{Bug, planted};
-use fanfare_model::{BrokerId, PartitionId, ReplicaId};
+use fanfare_model::{BrokerId, PartitionId, ReplicaId, Timestamp};
 
-use super::{Draft, Object};
+use super::Object;
 use crate::{
     AccountLimits, Broker, ChangeError, ClusterChange, ClusterView, ObjectKind, PlacedReplica,
     command::NewBroker,
@@ -17,10 +17,19 @@ use crate::{
 /// Ids up to this one belong to the first members of group 0.
 const FOUNDERS_MAX: u64 = 5;
 
-impl Draft<'_> {
+/// The part of a draft that a change of the cluster may touch: no account.
+pub(super) struct ClusterDraft<'a> {
+    pub(super) now: Timestamp,
+    /// The command's place in the log.
+    pub(super) index: u64,
+    pub(super) cluster: &'a mut Arc<ClusterView>,
+    pub(super) changed: &'a mut bool,
+}
+
+impl ClusterDraft<'_> {
     /// Answers with the broker of this incarnation, registered now or before.
     pub(super) fn register_broker(&mut self, new: NewBroker) -> Result<Object, ChangeError> {
-        if let Some(registered) = self.view.cluster.broker_of(new.incarnation) {
+        if let Some(registered) = self.cluster.broker_of(new.incarnation) {
             return Ok(Object::Broker(registered.clone()));
         }
         let id = match new.founder {
@@ -33,18 +42,18 @@ impl Draft<'_> {
             None if self.index <= FOUNDERS_MAX => return Err(ChangeError::Unavailable),
             None => BrokerId(self.index),
         };
-        if self.view.cluster.brokers.contains_key(&id) {
+        if self.cluster.brokers.contains_key(&id) {
             return Err(ChangeError::Exists { kind: ObjectKind::Broker, name: id.to_string() });
         }
         let NewBroker { incarnation, address, founder: _ } = new;
         let broker = Broker { id, incarnation, address, registered: self.now };
-        self.edit_cluster().brokers.insert(id, broker.clone());
+        self.edit().brokers.insert(id, broker.clone());
         Ok(Object::Broker(broker))
     }
 
     /// Answers with the broker that is expected instead. It keeps the same partitions, as new replicas.
     pub(super) fn replace_broker(&mut self, old: BrokerId, address: String) -> Result<Object, ChangeError> {
-        let brokers = &self.view.cluster.brokers;
+        let brokers = &self.cluster.brokers;
         if !brokers.contains_key(&old) {
             return Err(ChangeError::NotFound { kind: ObjectKind::Broker, name: old.to_string() });
         }
@@ -56,7 +65,7 @@ impl Draft<'_> {
         }
         let (id, index) = (BrokerId(self.index), self.index);
         let new = Broker { id, incarnation: [0; 16], address, registered: self.now };
-        let cluster = self.edit_cluster();
+        let cluster = self.edit();
         cluster.brokers.remove(&old);
         cluster.drained.remove(&old);
         cluster.brokers.insert(id, new.clone());
@@ -76,12 +85,12 @@ impl Draft<'_> {
         broker: BrokerId,
         lost: ReplicaId,
     ) -> Result<Object, ChangeError> {
-        let Ok(place) = self.view.cluster.find(partition, broker) else {
+        let Ok(place) = self.cluster.find(partition, broker) else {
             return Err(ChangeError::NotFound { kind: ObjectKind::Broker, name: broker.to_string() });
         };
-        if self.view.cluster.replicas[place].id == lost {
+        if self.cluster.replicas[place].id == lost {
             let id = ReplicaId(self.index);
-            let placed = &mut self.edit_cluster().replicas[place];
+            let placed = &mut self.edit().replicas[place];
             *placed = PlacedReplica { id, joins: true, ..*placed };
         }
         Ok(Object::Nothing)
@@ -89,7 +98,7 @@ impl Draft<'_> {
 
     /// Binds the number to one data directory: an empty one never gets it again.
     pub(super) fn join_broker(&mut self, id: BrokerId, incarnation: [u8; 16]) -> Result<Object, ChangeError> {
-        match self.view.cluster.brokers.get(&id) {
+        match self.cluster.brokers.get(&id) {
             None => Err(ChangeError::NotFound { kind: ObjectKind::Broker, name: id.to_string() }),
             Some(broker) if broker.incarnation == incarnation => Ok(Object::Broker(broker.clone())),
             Some(broker) if broker.has_joined() => {
@@ -97,7 +106,7 @@ impl Draft<'_> {
             }
             Some(broker) => {
                 let joined = Broker { incarnation, registered: self.now, ..broker.clone() };
-                self.edit_cluster().brokers.insert(id, joined.clone());
+                self.edit().brokers.insert(id, joined.clone());
                 Ok(Object::Broker(joined))
             }
         }
@@ -109,14 +118,14 @@ impl Draft<'_> {
         broker: BrokerId,
         partitions: Vec<PartitionId>,
     ) -> Result<Object, ChangeError> {
-        if !self.view.cluster.brokers.contains_key(&broker) {
+        if !self.cluster.brokers.contains_key(&broker) {
             return Err(ChangeError::NotFound { kind: ObjectKind::Broker, name: broker.to_string() });
         }
         let id = ReplicaId(self.index);
         for partition in partitions {
-            if let Err(place) = self.view.cluster.find(partition, broker) {
+            if let Err(place) = self.cluster.find(partition, broker) {
                 let placed = PlacedReplica { partition, broker, id, joins: false, preferred: false };
-                self.edit_cluster().replicas.insert(place, placed);
+                self.edit().replicas.insert(place, placed);
             }
         }
         Ok(Object::Nothing)
@@ -129,34 +138,31 @@ impl Draft<'_> {
         partitions: Vec<PartitionId>,
     ) -> Result<Object, ChangeError> {
         for partition in partitions {
-            if let Ok(place) = self.view.cluster.find(partition, broker) {
-                self.edit_cluster().replicas.remove(place);
+            if let Ok(place) = self.cluster.find(partition, broker) {
+                self.edit().replicas.remove(place);
             }
         }
         Ok(Object::Nothing)
     }
 
     pub(super) fn set_limits(&mut self, limits: AccountLimits) -> Result<Object, ChangeError> {
-        if self.view.cluster.limits != limits {
-            self.edit_cluster().limits = limits;
+        if self.cluster.limits != limits {
+            self.edit().limits = limits;
         }
         Ok(Object::Nothing)
     }
 
     /// Nothing is changed if the cluster is so already.
     pub(super) fn change_cluster(&mut self, change: ClusterChange) -> Result<Object, ChangeError> {
-        if let ClusterChange::OwnLimits { account, .. } = change {
-            self.account(account)?;
-        }
-        let changed = change.made_in(&self.view.cluster)?;
-        if changed != *self.view.cluster {
-            *self.edit_cluster() = changed;
+        let changed = change.made_in(self.cluster)?;
+        if changed != **self.cluster {
+            *self.edit() = changed;
         }
         Ok(Object::Nothing)
     }
 
-    fn edit_cluster(&mut self) -> &mut ClusterView {
-        self.changed = true;
-        Arc::make_mut(&mut self.view.cluster)
+    fn edit(&mut self) -> &mut ClusterView {
+        *self.changed = true;
+        Arc::make_mut(self.cluster)
     }
 }
