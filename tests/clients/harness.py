@@ -57,12 +57,12 @@ class Node(contextlib.AbstractContextManager):
 
     def __init__(self, settings=LOOPBACK):
         self.temporary = tempfile.TemporaryDirectory()
-        self.folder, port = pathlib.Path(self.temporary.name), free_port()
-        self.url = f"http://127.0.0.1:{port}"
-        environment = {
+        self.folder, self.port = pathlib.Path(self.temporary.name), free_port()
+        self.url = f"http://127.0.0.1:{self.port}"
+        self.environment = {
             **os.environ,
             "FANFARE_NODE__DATA_DIR": str(self.folder / "data"),
-            "FANFARE_LISTEN__GRPC": f"127.0.0.1:{port}",
+            "FANFARE_LISTEN__GRPC": f"127.0.0.1:{self.port}",
             "FANFARE_LISTEN__ADMIN": "",
             "FANFARE_DELIVERY__ALLOW_HTTP": "true",
             "FANFARE_STORAGE__POOL_SEGMENTS_MAX": "1",
@@ -70,10 +70,14 @@ class Node(contextlib.AbstractContextManager):
             **settings,
         }
         with open(self.folder / "log", "w") as log:
-            made = json.loads(subprocess.check_output([PROGRAM, "init", "-o", "json"], env=environment, stderr=log))
-            self.process = subprocess.Popen([PROGRAM, "serve"], env=environment, stdout=log, stderr=log)
+            made = json.loads(subprocess.check_output([PROGRAM, "init", "-o", "json"], env=self.environment, stderr=log))
         self.account, self.key = made["account"], made["key"]
-        eventually(lambda: is_open(port) or self.process.poll() is not None)
+        self.start({})
+
+    def start(self, settings):
+        with open(self.folder / "log", "a") as log:
+            self.process = subprocess.Popen([PROGRAM, "serve"], env=self.environment | settings, stdout=log, stderr=log)
+        eventually(lambda: is_open(self.port) or self.process.poll() is not None)
         assert self.process.poll() is None, (self.folder / "log").read_text()
 
     def stop(self):

@@ -18,7 +18,12 @@ def encodings(secret):
 
 
 class Leaks(unittest.TestCase):
-    def leaks(self, settings):
+    def encrypted(self, *keys):
+        file = self.enterContext(tempfile.NamedTemporaryFile(buffering=0))
+        file.write(b"\n".join(map(base64.b64encode, keys)))
+        return {"FANFARE_NODE__ENCRYPTION_KEYS_FILE": file.name}
+
+    def leaks(self, settings, *restarts):
         """The names of the secrets that are found, each with its place."""
         names = ["password", "parameter", "header", "token", "write key", "external id"]
         secrets = {name: f"{os.urandom(12).hex()}+{os.urandom(4).hex()}" for name in names}
@@ -41,15 +46,25 @@ class Leaks(unittest.TestCase):
             places = {command: node.run(*command.split()).stdout.encode() for command in commands}
             places["REST"] = repr([sink.sink_configuration for sink in node.twilio().sinks.list()]).encode()
             self.assertTrue(all(places.values()))
+            for changed in restarts:
+                node.stop()
+                node.start(changed)
+                self.assertEqual(len(node.twilio().sinks.list()), 3)
+                node.fanfare("sink", "update", segment["id"], "--description", os.urandom(4).hex())
             node.stop()
             places.update((str(path), path.read_bytes().rstrip(b"\0")) for path in node.folder.rglob("*") if path.is_file())
         forms = [(name, form) for name, secret in secrets.items() for form in encodings(secret)]
         return {(name, place) for name, form in forms for place, text in places.items() if form in text}
 
     def test_an_encrypted_node_shows_no_secret_anywhere(self):
-        with tempfile.NamedTemporaryFile(buffering=0) as keys:
-            keys.write(base64.b64encode(os.urandom(32)))
-            self.assertEqual(self.leaks({"FANFARE_NODE__ENCRYPTION_KEYS_FILE": keys.name}), set())
+        self.assertEqual(self.leaks(self.encrypted(os.urandom(32))), set())
+
+    def test_a_directory_in_clear_is_encrypted_at_the_first_start_with_a_key(self):
+        self.assertEqual(self.leaks({}, self.encrypted(os.urandom(32))), set())
+
+    def test_an_earlier_key_is_not_needed_after_one_start_with_the_next(self):
+        old, new = os.urandom(32), os.urandom(32)
+        self.assertEqual(self.leaks(self.encrypted(old), self.encrypted(new, old), self.encrypted(new)), set())
 
     def test_without_a_key_each_secret_is_found_and_in_the_catalog_alone(self):
         found = self.leaks({})

@@ -2,6 +2,7 @@
 
 mod assignment;
 mod changes;
+mod reencryption;
 
 use std::{
     sync::{Arc, OnceLock, atomic::Ordering},
@@ -128,6 +129,9 @@ impl Catalog {
             let opening = environment.run_blocking(move || store.open_log(&name, replica.0, roll));
             opening.await.map_err(OpenError::Log)?
         };
+        Box::pin(reencryption::reencrypt(host, &log, &options.encryption_keys))
+            .await
+            .map_err(OpenError::Reencryption)?;
         let opened =
             OpenedView::open(storage, &environment, identity, &log, &options.encryption_keys).await?;
         let start = opened.start.clone();

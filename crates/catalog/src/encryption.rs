@@ -75,6 +75,10 @@ impl EncryptionKeys {
         }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
     pub(crate) fn encrypt(&self, text: Vec<u8>) -> Vec<u8> {
         match self.encrypting() {
             Some(key) => key.encrypt(text),

@@ -108,6 +108,8 @@ pub enum OpenError {
     Group(#[source] fanfare_raft::OpenError),
     #[error("open the catalog's log")]
     Log(#[source] fanfare_log::OpenError),
+    #[error("encrypt the catalog's files anew")]
+    Reencryption(#[source] io::Error),
     /// The group failed while it started. `reason` names the entry and the remedy; empty if the disk failed, which is
     /// in the node's log.
     #[error("open the catalog: its group failed: {reason}")]

@@ -146,6 +146,19 @@ impl Log {
         drop(uncached);
     }
 
+    /// Drops every frame and frees every segment, the newest one too. The log continues after its last frame.
+    pub fn clear(&self, on_durable: OnDurable) {
+        let mut uncached = Vec::new();
+        self.submit(on_durable, |state| {
+            let Some(position) = state.last else { return Work::Append(Vec::new()) };
+            (state.purged, state.start_offset) = (Some(position), state.next_offset);
+            state.resets_pending += 1;
+            uncached = state.uncache(&self.handle.shared.cached_bytes, TailCache::clear);
+            Work::Restart { position, start_offset: state.start_offset }
+        });
+        drop(uncached);
+    }
+
     /// Frames from memory; None if the first of them is not cached. At least one frame, then up to `bytes_max` of payload.
     pub fn read_cached(&self, from: u64, end: u64, bytes_max: u64) -> Option<Vec<Frame>> {
         let state = self.log.state.lock();

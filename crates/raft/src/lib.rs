@@ -37,6 +37,7 @@ mod apply;
 mod checkpoint;
 mod checkpoint_task;
 mod codec;
+mod compaction;
 mod engine;
 mod engine_clock;
 mod entry;
@@ -56,6 +57,7 @@ pub mod memory;
 /// Filter of the engine's log lines that operators need: it calls every stop of a replica an error.
 pub const LOG_FILTER: &str = "openraft=error,openraft::raft::stream_append=off";
 
+pub use compaction::Compaction;
 pub use error::{MembershipError, OpenError, ProposeError};
 pub use failure::{GroupFailure, MachineError, RecoveryError};
 pub use format_version::FormatVersion;

@@ -101,6 +101,24 @@ fn a_purge_above_the_end_starts_the_log_anew_behind_it() {
 }
 
 #[test]
+fn a_cleared_log_has_no_segment_and_continues_after_a_crash() {
+    let fs = MemoryFileSystem::default();
+    let (_store, log) = open(&fs).expect("open");
+    append_range(&log, 1..30, 1, 100);
+    let before = log.bounds();
+    wait(|done| log.clear(done)).expect("clear");
+    assert!(log.segments().is_empty());
+    let crashed = fs.crashed(|_| fanfare_log::memory::Keep::Nothing);
+    let (_store, reopened) = open(&crashed).expect("reopen");
+    for log in [log, reopened] {
+        assert_eq!(log.bounds().purged, before.last);
+        append(&log, vec![frame(30, 1, 10)]).expect("append");
+        let offsets = Vec::from_iter(read_all(&log).iter().map(|frame| frame.header.base_offset));
+        assert_eq!(offsets, [before.next_offset]);
+    }
+}
+
+#[test]
 fn a_vote_is_there_after_a_crash_once_it_is_called_durable() {
     let fs = MemoryFileSystem::default();
     let (_store, log) = open(&fs).expect("open");
