@@ -13,6 +13,7 @@ mod payload;
 mod producer;
 mod publish;
 mod receiver;
+mod tenants;
 
 use clap::Subcommand;
 
@@ -26,12 +27,15 @@ pub enum BenchCommand {
     Deliver(deliver::BenchDeliverArguments),
     /// Let a subscription with a backlog catch up; measures what the others feel of it
     CatchUp(catch_up::BenchCatchUpArguments),
+    /// Make accounts with many subscriptions, and let each account publish; measures changes and deliveries (operators)
+    Tenants(tenants::BenchTenantsArguments),
 }
 
 pub(crate) async fn run(command: BenchCommand, session: &Session) -> Result<(), Failure> {
     match command {
         BenchCommand::Publish(arguments) => Box::pin(publish::run(arguments, session)).await,
         BenchCommand::Deliver(arguments) => Box::pin(deliver::run(arguments, session)).await,
+        BenchCommand::Tenants(arguments) => Box::pin(tenants::run(arguments, session)).await,
         BenchCommand::CatchUp(arguments) => Box::pin(catch_up::run(arguments, session)).await,
     }
 }

@@ -20,6 +20,7 @@ pub(super) struct Fixture {
 
 #[derive(Debug)]
 enum Created {
+    Account(String),
     Schema(String),
     EventType(String),
     Sink(String),
@@ -44,6 +45,27 @@ impl Fixture {
         };
         fixture.remove().await;
         measured
+    }
+
+    /// Makes an account, and gives a client with an admin's key. The account's objects are removed with the account.
+    pub(super) async fn account(&mut self, name: String) -> Result<Client, Failure> {
+        let (attempted, client) = ("create account", &self.client);
+        let failed = |status| Failure::from_status(attempted, &status);
+        let account = Some(v1::Account { name, ..v1::Account::default() });
+        let request = client.request(v1::CreateAccountRequest { account, request_id: Client::request_id() });
+        let created = client.accounts().create_account(request).await.map_err(failed)?.into_inner();
+        let account_id = created.account.ok_or_else(|| Failure::incomplete(attempted))?.id;
+        self.created.push(Created::Account(account_id.clone()));
+        let api_key = Some(v1::ApiKey { role: v1::Role::Admin.into(), ..v1::ApiKey::default() });
+        let request =
+            client.request(v1::CreateApiKeyRequest { api_key, account_id, request_id: Client::request_id() });
+        let created = client.api_keys().create_api_key(request).await.map_err(failed)?.into_inner();
+        client.with_key(&created.secret).map_err(|_| Failure::incomplete(attempted))
+    }
+
+    /// Leaves everything in place that was created so far.
+    pub(super) fn leave(&mut self) {
+        self.created.clear();
     }
 
     /// The payload's schema.
@@ -83,6 +105,11 @@ impl Fixture {
         url: &str,
         batch: bool,
     ) -> Result<String, Failure> {
+        let sink_id = self.sink(url, batch).await?;
+        self.subscribe(event_type, sink_id).await
+    }
+
+    pub(super) async fn sink(&mut self, url: &str, batch: bool) -> Result<String, Failure> {
         let webhook = v1::WebhookSink {
             destination: url.to_owned(),
             batch_events: batch,
@@ -95,6 +122,10 @@ impl Fixture {
         let response = response.map_err(|status| Failure::from_status("create sink", &status))?.into_inner();
         let sink_id = response.sink.ok_or_else(|| Failure::incomplete("create sink"))?.id;
         self.created.push(Created::Sink(sink_id.clone()));
+        Ok(sink_id)
+    }
+
+    pub(super) async fn subscribe(&mut self, event_type: &str, sink_id: String) -> Result<String, Failure> {
         let version = Some(v1::selector::Version::AsPublished(()));
         let selectors = vec![v1::Selector { r#type: event_type.to_owned(), version }];
         let subscription = v1::Subscription { sink_id, selectors, ..v1::Subscription::default() };
@@ -143,6 +174,10 @@ pub(super) fn interrupted() -> Failure {
 
 async fn remove(client: &Client, created: &Created) -> Result<(), Status> {
     match created {
+        Created::Account(id) => {
+            let request = client.request(v1::DeleteAccountRequest { id: id.clone() });
+            client.accounts().delete_account(request).await.map(drop)
+        }
         Created::Schema(id) => {
             let request = client.request(v1::DeleteSchemaRequest { id: id.clone(), etag: String::new() });
             client.schemas().delete_schema(request).await.map(drop)

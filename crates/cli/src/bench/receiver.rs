@@ -27,6 +27,11 @@ use crate::failure::{Exit, Failure};
 /// More than any batch of events that a sink sends.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
+/// Judges the body of each request.
+pub(super) trait BodyHandler: Send + Sync + 'static {
+    fn take(&self, body: &[u8]) -> StatusCode;
+}
+
 /// State that a request is checked against.
 #[derive(Debug)]
 pub(super) struct ReceiverState {
@@ -51,13 +56,13 @@ pub(super) struct Receiver {
 }
 
 #[derive(Deserialize)]
-struct Envelope<'a> {
+pub(super) struct Envelope<'a> {
     #[serde(borrow)]
-    id: Cow<'a, str>,
+    pub(super) id: Cow<'a, str>,
 }
 
 impl Receiver {
-    pub(super) async fn start(account: Arc<ReceiverState>) -> Result<Self, Failure> {
+    pub(super) async fn start(account: Arc<impl BodyHandler>) -> Result<Self, Failure> {
         let failed = |error: io::Error| {
             let message = format!("serve on loopback: {error}");
             Failure::new(Exit::Failed, message, "check the network of this machine")
@@ -83,7 +88,7 @@ impl Receiver {
 
 async fn accept(
     listener: TcpListener,
-    account: Arc<ReceiverState>,
+    account: Arc<impl BodyHandler>,
     stop: CancellationToken,
     tasks: TaskTracker,
 ) {
@@ -100,7 +105,7 @@ async fn accept(
         }
         let (account, stop) = (account.clone(), stop.clone());
         tasks.spawn(async move {
-            let service = service_fn(|request| receive(request, &account));
+            let service = service_fn(|request| receive(request, &*account));
             let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service);
             tokio::select! {
                 biased;
@@ -114,7 +119,7 @@ async fn accept(
 
 async fn receive(
     request: Request<Incoming>,
-    account: &ReceiverState,
+    account: &impl BodyHandler,
 ) -> Result<Response<Empty<Bytes>>, Infallible> {
     let status = match Limited::new(request.into_body(), BODY_BYTES_MAX).collect().await {
         Ok(body) => account.take(&body.to_bytes()),
@@ -137,7 +142,9 @@ impl ReceiverState {
         let (refuses, failed_requests) = (AtomicBool::new(false), AtomicU64::new(0));
         Arc::new(Self { pool, ledger, refuses, failing_keys, failed_requests, measure_from })
     }
+}
 
+impl BodyHandler for ReceiverState {
     fn take(&self, body: &[u8]) -> StatusCode {
         let now = Instant::now();
         if self.refuses.load(Ordering::Acquire) {
