@@ -118,8 +118,21 @@ impl Volume {
     /// # Errors
     /// If this is no loop device.
     pub fn fail_writes(&self) -> anyhow::Result<()> {
+        self.limit_size("4096")
+    }
+
+    /// Ends [`Self::fail_writes`] without a mount.
+    ///
+    /// # Errors
+    /// If this is no loop device.
+    pub fn take_writes(&self) -> anyhow::Result<()> {
+        self.limit_size("0")
+    }
+
+    /// 0 is no limit.
+    fn limit_size(&self, bytes: &str) -> anyhow::Result<()> {
         let device = run("findmnt", &["--noheadings", "--output", "SOURCE", "--mountpoint", self.text()])?;
-        run("python3", &["-c", IOCTL, "size", &device, "4096"]).map(drop)
+        run("python3", &["-c", IOCTL, "size", &device, bytes]).map(drop)
     }
 
     /// Leaves room for so many bytes.
