@@ -80,7 +80,9 @@ impl NodeConnector {
         // Clients with the same addresses spread over the nodes.
         let random = usize::try_from(RandomState::new().hash_one(()) >> 33).unwrap_or_default();
         let first = Arc::new(AtomicUsize::new(random % nodes.len()));
-        Ok(Self { nodes, first, tls, limit: options.timeout })
+        // A node that starts, or waits to take a lost one's place, takes connections and says nothing.
+        let limit = if nodes.len() > 1 { options.timeout.min(CONNECT_TIMEOUT) } else { options.timeout };
+        Ok(Self { nodes, first, tls, limit })
     }
 
     /// A channel that is connected to the first node that answers.
@@ -189,5 +191,32 @@ impl fmt::Debug for NodeConnector {
 impl KnownNode {
     fn is_encrypted(&self) -> bool {
         self.endpoint.uri().scheme_str() == Some("https")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{io::AsyncWriteExt, net::TcpListener};
+
+    use super::*;
+
+    const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+
+    #[tokio::test]
+    async fn a_silent_node_is_passed_over_before_the_timeout_of_a_call() {
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let serving = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = [&silent, &serving].map(|node| format!("http://{}", node.local_addr().unwrap())).join(",");
+        let options = Options { addr, timeout: Duration::from_secs(3600), ca_pem: None, key: None };
+        let connector = NodeConnector::new(&options).unwrap();
+        connector.first.store(0, Ordering::Relaxed);
+        let greeting = async {
+            let (mut socket, _) = serving.accept().await.unwrap();
+            socket.write_all(&EMPTY_SETTINGS).await.unwrap();
+            socket
+        };
+        let both = async { tokio::join!(connector.connect(), greeting) };
+        let (connected, _socket) = timeout(Duration::from_secs(60), both).await.unwrap();
+        connected.unwrap();
     }
 }
