@@ -23,7 +23,7 @@ use fanfare_environment::MajorityClock;
 use fanfare_log::{ClusterMember, Identity};
 use fanfare_raft::{Inbox, PeerConnection, PeerTransport};
 use parking_lot::{Mutex, RwLock};
-use tokio::{net::TcpListener, sync::watch, time::timeout};
+use tokio::{net::TcpListener, runtime::Handle, sync::watch, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(crate) use self::handshake::HandshakeError;
@@ -48,6 +48,8 @@ pub struct TcpTransport {
     peers: Arc<Mutex<BTreeMap<u64, Weak<DialledPeer>>>>,
     /// Owner of the tasks that keep connections.
     tasks: TaskTracker,
+    /// The one that the transport was made in: a call of any runtime may be the first to need a peer.
+    runtime: Handle,
 }
 
 impl TcpTransport {
@@ -57,7 +59,14 @@ impl TcpTransport {
     pub fn new(own: Identity, clock: Arc<MajorityClock>, tasks: TaskTracker) -> Self {
         let standing = Arc::new(RwLock::new(FounderStanding::Founded(own)));
         let handshake = Handshake { standing, founders: None, roster: Arc::default(), clock };
-        Self { handshake, tls: None, inbox: Arc::default(), peers: Arc::default(), tasks }
+        Self {
+            handshake,
+            tls: None,
+            inbox: Arc::default(),
+            peers: Arc::default(),
+            tasks,
+            runtime: Handle::current(),
+        }
     }
 
     /// The transport of one of a cluster's first nodes, which may not have an identity yet. Otherwise as [`Self::new`].
@@ -70,7 +79,14 @@ impl TcpTransport {
     ) -> Self {
         let standing = Arc::new(RwLock::new(standing));
         let handshake = Handshake { standing, founders: Some(founders), roster: Arc::default(), clock };
-        Self { handshake, tls: None, inbox: Arc::default(), peers: Arc::default(), tasks }
+        Self {
+            handshake,
+            tls: None,
+            inbox: Arc::default(),
+            peers: Arc::default(),
+            tasks,
+            runtime: Handle::current(),
+        }
     }
 
     /// The same transport with TLS.

@@ -1,6 +1,7 @@
 //! The wiring of one node, in the order in which its parts come up; shutdown is the reverse.
 
 mod deliveries;
+mod replication;
 
 use std::{io, net::SocketAddr, process, sync::Arc, time::Duration};
 
@@ -20,7 +21,7 @@ use fanfare_tls::NodeCertificate;
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use self::deliveries::RunningDeliveries;
+use self::{deliveries::RunningDeliveries, replication::ReplicationRuntime};
 use crate::{
     admin::{MetricSources, Vitals},
     config::Config,
@@ -52,12 +53,18 @@ pub(crate) struct Node {
     pub(crate) vitals: Vitals,
     pub(crate) metrics: MetricSources,
     config: Config,
-    replicas: Replicas,
+    replication: RunningReplication,
     deliveries: RunningDeliveries,
     tasks: TaskTracker,
     serving: JoinHandle<()>,
     stop_serving: CancellationToken,
+}
+
+/// The parts that stop last.
+struct RunningReplication {
+    replicas: Replicas,
     stop_peers: CancellationToken,
+    _runtime: ReplicationRuntime,
 }
 
 impl Node {
@@ -86,13 +93,15 @@ impl Node {
         if !config.cluster.initial_peers.is_empty() {
             original::check_member(&config.node.data_dir, start)?;
         }
+        let runtime = ReplicationRuntime::start(&config).context("start the threads of replication")?;
+        let finding = Membership::find(&config, Environment::system(), tasks.clone(), stop_peers.clone());
         let Membership { store, host, founders, peers, certificate: peer_certificate } =
-            Membership::find(&config, Environment::system(), tasks.clone(), stop_peers.clone()).await?;
+            runtime.enter(finding).await?;
         let environment = host.environment().clone();
         let paused = original::pauses_deliveries(&config.node.data_dir, start)?;
         let replication = founders.len().max(1);
-        let catalog = open_catalog(&config, &host, founders).await?;
-        let replicas = open_replicas(&config, &catalog, &host, replication, &tasks).await?;
+        let catalog = runtime.enter(open_catalog(&config, &host, founders)).await?;
+        let replicas = runtime.enter(open_replicas(&config, &catalog, &host, replication, &tasks)).await?;
         let directory = replicas.directory();
         if let Some(peers) = peers.clone() {
             tasks.spawn(peers.follow_catalog(catalog.watch(), stop_peers.clone()));
@@ -161,12 +170,11 @@ impl Node {
             vitals: Vitals { store, disk_reserve_bytes, caught_up, stopping },
             metrics,
             config,
-            replicas,
+            replication: RunningReplication { replicas, stop_peers, _runtime: runtime },
             deliveries,
             tasks,
             serving,
             stop_serving,
-            stop_peers,
         })
     }
 
@@ -176,15 +184,15 @@ impl Node {
         self.vitals.stopping.cancel();
         self.deliveries.stop(self.config.delivery.drain_timeout.0).await;
         // While clients are served: their events wait for the next leader, and are not refused.
-        self.replicas.hand_over().await;
+        self.replication.replicas.hand_over().await;
         self.stop_serving.cancel();
         if timeout(CALLS_DEADLINE, self.serving).await.is_err() {
             tracing::warn!("calls are still under way; the node stops without them");
         }
-        self.replicas.shutdown().await;
+        self.replication.replicas.shutdown().await;
         self.catalog.shutdown().await;
         // Until here: the other nodes commit what this one has begun.
-        self.stop_peers.cancel();
+        self.replication.stop_peers.cancel();
         self.tasks.close();
         let store = self.vitals.store;
         if let Err(error) = tokio::task::spawn_blocking(move || store.close()).await {

@@ -89,9 +89,9 @@ impl DialledPeer {
         let dialled = Arc::new(Self { link: link.clone(), queues, _stop: stop.clone().drop_guard() });
         let peer = Arc::downgrade(&dialled);
         let address = address.to_owned();
-        let tasks = transport.tasks.clone();
+        let (tasks, runtime) = (transport.tasks.clone(), transport.runtime.clone());
         let dialler = Dialler { transport, node, address, peer, link, queues: waiting };
-        tasks.spawn(async move { stop.run_until_cancelled(dialler.run()).await });
+        tasks.spawn_on(async move { stop.run_until_cancelled(dialler.run()).await }, &runtime);
         dialled
     }
 

@@ -3,6 +3,8 @@
 use std::{fs, path::Path, time::Duration};
 
 use fanfare_client::{Client, EventBuilder, Options, PublishStream};
+use fanfare_model::{AccountId, EventIdHash, KeyHash, PartitionId};
+use fanfare_partition::RecordBatchBuilder;
 use fanfare_proto::v1::{
     CreateEventTypeRequest, EventType, ReadEventsRequest, StartPosition, StoredEvent, start_position::Start,
 };
@@ -17,7 +19,7 @@ const EVENT_BYTES: usize = 400 << 10;
 /// Together three times what a stream may have unanswered.
 const EVENTS: u32 = 30;
 
-async fn start(folder: &Path, certified_by: Option<&Authority>) -> Node {
+fn small(folder: &Path) -> Config {
     let mut config = Config::default();
     config.node.data_dir = folder.join("data");
     config.listen.grpc = ([127, 0, 0, 1], 0).into();
@@ -26,6 +28,11 @@ async fn start(folder: &Path, certified_by: Option<&Authority>) -> Node {
     config.activity.retention_bytes = ByteSize::mib(256);
     config.storage.pool_segments_max = 1;
     config.publish.partitions = 1;
+    config
+}
+
+async fn start(folder: &Path, certified_by: Option<&Authority>) -> Node {
+    let mut config = small(folder);
     if let Some(authority) = certified_by {
         let pem = authority.sign("localhost");
         config.listen.tls.certificate = folder.join("tls.crt");
@@ -100,4 +107,32 @@ async fn streams_beyond_their_windows_arrive_whole_and_in_order_with_tls_and_wit
         drop((client, responses));
         node.shutdown().await;
     }
+}
+
+#[test]
+fn a_cluster_commits_while_the_runtime_of_its_clients_and_sinks_stands_still() {
+    let [serving, calling] =
+        [(); 2].map(|()| tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap());
+    let folders = [(); 3].map(|()| TempDir::new().unwrap());
+    let ports = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let addresses = ports.map(|port| port.local_addr().unwrap());
+    let start = async |index: usize| {
+        let mut config = small(folders[index].path());
+        config.listen.peers = addresses[index];
+        config.cluster.address = addresses[index].to_string();
+        config.cluster.initial_peers = addresses.map(|address| address.to_string()).into();
+        Box::pin(Node::start(config, EgressPolicy::default())).await.unwrap()
+    };
+    let nodes: [Node; 3] = serving.block_on(async { tokio::join!(start(0), start(1), start(2)) }).into();
+    for (number, node) in (0..).zip(&nodes) {
+        let append = async || {
+            let mut batch = RecordBatchBuilder::new(AccountId::from_bytes([1; 16]), 1);
+            batch.push(b"event", EventIdHash(number), KeyHash(0));
+            Ok(timeout(DEADLINE, node.metrics.directory.append(PartitionId::events(0), batch.finish()))
+                .await??)
+        };
+        calling.block_on(fanfare_testkit::eventually("a commit", DEADLINE, append)).unwrap();
+    }
+    let [first, second, third] = nodes.map(Node::shutdown);
+    serving.block_on(async { tokio::join!(first, second, third) });
 }
