@@ -2,6 +2,7 @@
 
 mod activity;
 mod poison;
+mod routing;
 
 use std::{env, fs, path::Path, time::Duration};
 

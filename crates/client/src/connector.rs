@@ -6,7 +6,7 @@ use std::{
     hash::{BuildHasher, RandomState},
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -54,6 +54,8 @@ pub(crate) struct NodeConnector {
     nodes: Arc<[KnownNode]>,
     /// Index of the node to try first.
     first: Arc<AtomicUsize>,
+    /// That node has taken a connection, and said nothing so far.
+    is_silent: Arc<AtomicBool>,
     tls: Option<TlsConnector>,
     /// Longest wait for a greeting or a handshake.
     limit: Duration,
@@ -82,7 +84,7 @@ impl NodeConnector {
         let first = Arc::new(AtomicUsize::new(random % nodes.len()));
         // A node that starts, or waits to take a lost one's place, takes connections and says nothing.
         let limit = if nodes.len() > 1 { options.timeout.min(CONNECT_TIMEOUT) } else { options.timeout };
-        Ok(Self { nodes, first, tls, limit })
+        Ok(Self { nodes, first, is_silent: Arc::default(), tls, limit })
     }
 
     /// A channel that is connected to the first node that answers.
@@ -104,6 +106,17 @@ impl NodeConnector {
     /// A channel that connects when it is used; if there are several nodes, first to another one than before.
     pub(crate) fn connect_elsewhere(&self) -> Channel {
         self.pass_over();
+        self.connect_lazily()
+    }
+
+    /// For each of several nodes, a connector that tries this node first.
+    pub(crate) fn of_each_node(&self) -> impl Iterator<Item = Self> {
+        let indexes = (0..self.nodes.len()).filter(|_| self.nodes.len() > 1);
+        indexes.map(|index| Self { first: Arc::new(index.into()), is_silent: Arc::default(), ..self.clone() })
+    }
+
+    /// A channel that connects when it is used.
+    pub(crate) fn connect_lazily(&self) -> Channel {
         let connector = self.clone();
         self.first().endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
             let connector = connector.clone();
@@ -117,6 +130,7 @@ impl NodeConnector {
 
     fn pass_over(&self) {
         self.first.fetch_add(1, Ordering::Relaxed);
+        self.is_silent.store(false, Ordering::Relaxed);
     }
 
     /// Connects to the first node, and waits for the greeting.
@@ -127,9 +141,12 @@ impl NodeConnector {
             // Later connections are made by calls, which tell what went wrong.
             let (connector, mut greeted) = (connector.clone(), greeted.take());
             Box::pin(async move {
-                let socket =
-                    if greeted.is_some() { connector.dial(&uri).await } else { connector.dial_any().await };
-                let inspected = InspectReader::new(socket?, move |bytes: &[u8]| {
+                let socket = if greeted.is_some() {
+                    Either::Left(connector.dial(&uri).await?)
+                } else {
+                    Either::Right(connector.dial_any().await?)
+                };
+                let inspected = InspectReader::new(socket, move |bytes: &[u8]| {
                     if let Some(greeted) = greeted.take() {
                         // Nobody waits for it any more: the client gave up.
                         drop(greeted.send(FirstBytes::of(bytes)));
@@ -155,17 +172,28 @@ impl NodeConnector {
         }
     }
 
-    /// The first connection that can be made. The node that took it is the first to try from then on.
-    async fn dial_any(&self) -> Result<Socket, StdError> {
+    /// The first connection that can be made. Its node is the first to try again once it has said something: a node that takes
+    /// connections and stays silent is passed over the next time.
+    async fn dial_any(&self) -> Result<InspectReader<Socket, impl FnMut(&[u8]) + use<>>, StdError> {
+        if self.is_silent.load(Ordering::Relaxed) {
+            self.pass_over();
+        }
         let mut tried = 1;
-        loop {
+        let socket = loop {
             let dialled = self.dial(self.first().endpoint.uri()).await;
             if dialled.is_ok() || tried == self.nodes.len() {
-                return dialled;
+                break dialled?;
             }
             self.pass_over();
             tried += 1;
-        }
+        };
+        self.is_silent.store(true, Ordering::Relaxed);
+        let mut is_silent = Some(self.is_silent.clone());
+        Ok(InspectReader::new(socket, move |bytes: &[u8]| {
+            if let Some(is_silent) = is_silent.take_if(|_| !bytes.is_empty()) {
+                is_silent.store(false, Ordering::Relaxed);
+            }
+        }))
     }
 
     async fn dial(&self, uri: &Uri) -> Result<Socket, StdError> {
@@ -196,7 +224,10 @@ impl KnownNode {
 
 #[cfg(test)]
 mod tests {
-    use tokio::{io::AsyncWriteExt, net::TcpListener};
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::TcpListener,
+    };
 
     use super::*;
 
@@ -218,5 +249,24 @@ mod tests {
         let both = async { tokio::join!(connector.connect(), greeting) };
         let (connected, _socket) = timeout(Duration::from_secs(60), both).await.unwrap();
         connected.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_reconnect_leaves_a_silent_node_and_stays_with_one_that_speaks() {
+        let nodes = [
+            TcpListener::bind("127.0.0.1:0").await.unwrap(),
+            TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        ];
+        let addresses = nodes.each_ref().map(|node| format!("http://{}", node.local_addr().unwrap()));
+        let options =
+            Options { addr: addresses.join(","), timeout: CONNECT_TIMEOUT, ca_pem: None, key: None };
+        let connector = NodeConnector::new(&options).unwrap().of_each_node().next().unwrap();
+        drop(connector.dial_any().await.unwrap());
+        let mut socket = connector.dial_any().await.unwrap();
+        assert_eq!(connector.first().addr, addresses[1]);
+        nodes[1].accept().await.unwrap().0.write_all(&EMPTY_SETTINGS).await.unwrap();
+        socket.read_u8().await.unwrap();
+        drop(connector.dial_any().await.unwrap());
+        assert_eq!(connector.first().addr, addresses[1]);
     }
 }

@@ -1,11 +1,12 @@
 //! The client library: one connection to a node, with the key of one account.
 //!
 //! Cheap to clone; clones share the connection. Every unary call has a deadline. Any node of a cluster takes any call: a
-//! client that knows several connects to another one when its own is gone.
+//! client that knows several connects to another one when its own is gone, and its streams move to the leader.
 
 mod cloud_event;
 mod connector;
 mod event_builder;
+mod leader_search;
 mod publish_stream;
 mod refusals;
 pub mod time;
@@ -113,6 +114,15 @@ impl Client {
     #[must_use]
     pub fn elsewhere(&self) -> Self {
         Self { channel: self.connector.connect_elsewhere(), ..self.clone() }
+    }
+
+    /// The same client at each of its nodes; at none if it knows only one.
+    fn of_each_node(&self) -> impl Iterator<Item = Self> {
+        self.connector.of_each_node().map(|connector| Self {
+            channel: connector.connect_lazily(),
+            connector,
+            ..self.clone()
+        })
     }
 
     /// Publishes one event; answers when it is committed. Safe to repeat with the same id and source.

@@ -25,6 +25,7 @@ use tonic_types::StatusExt;
 
 use crate::{
     Client,
+    leader_search::LeaderSearch,
     refusals::{Refusals, Wait},
 };
 
@@ -55,6 +56,7 @@ pub struct PublishStream {
     /// Consecutive resends that were refused again; sets the backoff.
     resends_refused: u32,
     refusals: Refusals,
+    search: LeaderSearch,
     acknowledged: VecDeque<Acknowledgement>,
     next_ordinal: u64,
     next_sequence: u64,
@@ -86,8 +88,10 @@ struct Connection {
     responses: Streaming<v1::PublishStreamResponse>,
     /// None until the node has told it.
     window: Option<v1::PublishWindow>,
-    /// The node stops soon: what follows is sent to another one, once everything in flight is answered.
-    is_closing: bool,
+    /// As of the newest message.
+    route: v1::PublishRoute,
+    /// The node stops soon, or another one leads: what follows is sent through this client, once everything in flight is answered.
+    successor: Option<Client>,
 }
 
 /// Unanswered requests in the order of sending, with the sums of what they hold.
@@ -125,6 +129,7 @@ impl PublishStream {
             oldest_sent_at: Instant::now(),
             resends_refused: 0,
             refusals: Refusals::default(),
+            search: LeaderSearch::default(),
             acknowledged: VecDeque::new(),
             next_ordinal: 0,
             next_sequence: 0,
@@ -151,7 +156,7 @@ impl PublishStream {
     pub async fn send(&mut self, events: Vec<CloudEvent>) -> Result<Range<u64>, Status> {
         let bytes = events.iter().map(size_bytes).sum();
         while !(self.retry_queue.is_empty()
-            && self.connection.as_ref().is_some_and(|connection| !connection.is_closing)
+            && self.connection.as_ref().is_some_and(|connection| connection.successor.is_none())
             && self.has_room(events.len() as u64, bytes))
         {
             self.step().await?;
@@ -193,6 +198,12 @@ impl PublishStream {
         self.in_flight.events + self.retry_queue.len() as u64
     }
 
+    /// The way of events from the present node to their leader, as the node told it last.
+    #[must_use]
+    pub fn route(&self) -> v1::PublishRoute {
+        self.connection.as_ref().map(|connection| connection.route).unwrap_or_default()
+    }
+
     /// None until the node has told it on this connection.
     fn window(&self) -> Option<v1::PublishWindow> {
         self.connection.as_ref()?.window
@@ -230,10 +241,10 @@ impl PublishStream {
     }
 
     async fn resend(&mut self) -> Result<(), Status> {
-        let is_closing = self.connection.as_ref().is_some_and(|connection| connection.is_closing);
-        if is_closing || self.refusals.suggest_another_node() {
-            self.connection = None;
-            self.client = self.client.elsewhere();
+        let successor = self.connection.as_mut().and_then(|connection| connection.successor.take());
+        let elsewhere = || self.refusals.suggest_another_node().then(|| self.client.elsewhere());
+        if let Some(client) = successor.or_else(elsewhere) {
+            (self.client, self.connection) = (client, None);
         }
         if self.connection.is_none() {
             match Connection::open(&self.client).await {
@@ -281,12 +292,19 @@ impl PublishStream {
     }
 
     fn accept(&mut self, response: v1::PublishStreamResponse) -> Result<(), Status> {
-        match (response.message, &mut self.connection) {
-            (Some(Answer::Results(results)), _) => return self.settle_request(results),
-            (Some(Answer::Window(window)), Some(connection)) => connection.window = Some(window),
-            (Some(Answer::Closing(_)), Some(connection)) => connection.is_closing = true,
+        let connection = self.connection.as_mut().expect("a response comes by a connection");
+        connection.route = response.route();
+        if connection.route == v1::PublishRoute::Forwarded && connection.successor.is_none() {
+            connection.successor = self.search.on_forwarded(&self.client);
+        }
+        match response.message {
+            Some(Answer::Results(results)) => return self.settle_request(results),
+            Some(Answer::Window(window)) => connection.window = Some(window),
+            Some(Answer::Closing(_)) => {
+                connection.successor.get_or_insert_with(|| self.client.elsewhere());
+            }
             // A kind that a later node sends.
-            (None, _) | (_, None) => {}
+            None => {}
         }
         Ok(())
     }
@@ -383,7 +401,7 @@ impl Connection {
             .await
             .map_err(|_| Status::deadline_exceeded("no answer when opening the stream"))??
             .into_inner();
-        Ok(Self { requests, responses, window: None, is_closing: false })
+        Ok(Self { requests, responses, window: None, route: v1::PublishRoute::Unspecified, successor: None })
     }
 }
 

@@ -11,6 +11,8 @@ use fanfare_catalog::{
 };
 use fanfare_cluster::Directory;
 use fanfare_environment::Environment;
+use fanfare_model::PartitionId;
+use fanfare_partition::Role;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -113,6 +115,17 @@ impl Ingest {
         let outcome = batch.outcome(COMMIT_WAIT_MAX).await;
         self.shared.metrics.record(&outcome);
         outcome
+    }
+
+    /// True if this node leads the first partition of the tenant's events, false if another does; none during an election.
+    #[must_use]
+    pub fn leads(&self, tenant: Tenant) -> Option<bool> {
+        let index = *self.account(tenant).ok()?.account.shard.partitions.first()?;
+        match *self.directory().local(PartitionId::events(index)).ok()?.role().borrow() {
+            Role::Leader { .. } => Some(true),
+            Role::Follower { .. } => Some(false),
+            Role::Unknown | Role::LeaseExpired { .. } | Role::Failed => None,
+        }
     }
 
     #[must_use]

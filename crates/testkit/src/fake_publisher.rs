@@ -261,7 +261,7 @@ async fn answer(
     mut requests: Streaming<v1::PublishStreamRequest>,
     answers: mpsc::Sender<Result<v1::PublishStreamResponse, Status>>,
 ) {
-    let message = |message| v1::PublishStreamResponse { message: Some(message) };
+    let message = |message| v1::PublishStreamResponse { message: Some(message), ..Default::default() };
     let window = message(Message::Window(fake.state().window));
     if answers.send(Ok(window)).await.is_err() {
         return;

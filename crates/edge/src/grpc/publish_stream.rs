@@ -15,7 +15,7 @@ mod response_writer;
 
 use bytes::Bytes;
 use fanfare_ingest::{InflightBatch, Ingest};
-use fanfare_proto::v1::PublishStreamResponse;
+use fanfare_proto::v1::{PublishRoute, PublishStreamResponse};
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -38,10 +38,18 @@ pub(super) fn serve(
     let (items_in, items) = mpsc::channel(BATCHES_MAX);
     let (responses_in, responses) = mpsc::channel(RESPONSES_MAX);
     let (failure_in, failure) = oneshot::channel();
-    let tasks = ingest.tasks().clone();
+    let (tasks, tenant) = (ingest.tasks().clone(), caller.tenant);
     tasks.spawn(ResponseWriter::new(ingest.clone(), responses_in, failure_in).run(items));
-    tasks.spawn(RequestReader::new(ingest, caller, requests, items_in).run());
-    let responses = ReceiverStream::new(responses).flat_map(|responses: Vec<_>| stream::iter(responses));
+    tasks.spawn(RequestReader::new(ingest.clone(), caller, requests, items_in).run());
+    let responses = ReceiverStream::new(responses).flat_map(move |messages: Vec<_>| {
+        let route = match ingest.leads(tenant) {
+            Some(true) => PublishRoute::Direct,
+            Some(false) => PublishRoute::Forwarded,
+            None => PublishRoute::Unspecified,
+        };
+        stream::iter(messages)
+            .map(move |message| PublishStreamResponse { message: Some(message), route: route.into() })
+    });
     let failure = failure.into_stream().filter_map(async |failure| failure.ok().map(Err));
     responses.map(Ok).chain(failure)
 }

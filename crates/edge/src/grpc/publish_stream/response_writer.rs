@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use fanfare_ingest::{BatchOutcome, Committed, Ingest};
 use fanfare_proto::v1::{
-    Position, PublishStreamClosing, PublishStreamResponse, PublishStreamResults, PublishWindow,
-    publish_stream_response::Message,
+    Position, PublishStreamClosing, PublishStreamResults, PublishWindow, publish_stream_response::Message,
 };
 use tokio::sync::{OwnedSemaphorePermit, mpsc, mpsc::error::SendTimeoutError, oneshot};
 use tonic::Status;
@@ -19,7 +18,7 @@ use crate::{
 /// A client that reads no answer for so long is gone: the memory that its stream holds serves others.
 const ANSWERS_TAKEN_WITHIN: Duration = Duration::from_secs(30);
 
-pub(super) type Responses = Vec<PublishStreamResponse>;
+pub(super) type Responses = Vec<Message>;
 
 pub(super) struct ResponseWriter {
     ingest: Ingest,
@@ -42,7 +41,7 @@ impl ResponseWriter {
         let limits = self.ingest.limits();
         let window =
             PublishWindow { events: limits.stream_window_events, bytes: limits.stream_window_bytes.into() };
-        if self.responses.send(vec![response(Message::Window(window))]).await.is_err() {
+        if self.responses.send(vec![Message::Window(window)]).await.is_err() {
             return;
         }
         let mut is_closing = false;
@@ -56,7 +55,7 @@ impl ResponseWriter {
             let (responses, _permits) = match item {
                 None => {
                     is_closing = true;
-                    (vec![response(Message::Closing(PublishStreamClosing {}))], Vec::new())
+                    (vec![Message::Closing(PublishStreamClosing {})], Vec::new())
                 }
                 Some(Some(StreamItem::Batch(batch))) => self.answer(batch).await,
                 Some(Some(StreamItem::End(Err(status)))) => return self.fail(status),
@@ -81,7 +80,7 @@ impl ResponseWriter {
         let mut first = 0;
         let mut responses = Vec::with_capacity(requests.len());
         for request in requests {
-            responses.push(response(Message::Results(results_of(&request, &outcome, first))));
+            responses.push(Message::Results(results_of(&request, &outcome, first)));
             first += request.events;
         }
         assert_eq!(first, outcome.len(), "invariant violation: the requests of a batch have its events");
@@ -93,10 +92,6 @@ fn answers_not_taken() -> Status {
     let message = "no answers were read for too long: what became of the events behind the last answer is unknown; \
                    open a new stream and send them again, with the same ids";
     Problem::new(Condition::AnswersNotTaken, message).into()
-}
-
-fn response(message: Message) -> PublishStreamResponse {
-    PublishStreamResponse { message: Some(message) }
 }
 
 /// The answer to a request whose first event is number `first` of the batch.
