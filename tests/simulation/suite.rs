@@ -11,9 +11,9 @@ use serde_json::Value;
 
 const SIMULATE: &str = env!("CARGO_BIN_EXE_simulate");
 /// Seeds of an ordinary run.
-const SEEDS: &str = "200";
-/// Seeds of three nodes, each of which takes as long as five of one.
-const CLUSTER_SEEDS: &str = "64";
+const SEEDS: &str = "100";
+/// Seeds of three nodes, each of which takes as long as two of one.
+const CLUSTER_SEEDS: &str = "200";
 
 /// A planted bug, a known seed that catches it, and a part of the promise that it breaks there. `simulate sweep` and
 /// `simulate cluster sweep` find the seeds.
