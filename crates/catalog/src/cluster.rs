@@ -48,6 +48,9 @@ pub struct AccountLimits {
     /// Likewise.
     #[serde(default = "unlimited", skip_serializing_if = "is_unlimited")]
     pub bytes_per_second_max: u64,
+    /// Bytes of events within their retention; likewise.
+    #[serde(default = "unlimited", skip_serializing_if = "is_unlimited")]
+    pub retained_bytes_max: u64,
 }
 
 /// The limits that an operator gave one account; what is none is as for every account.
@@ -63,6 +66,8 @@ pub struct OwnLimits {
     pub events_per_second_max: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_per_second_max: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained_bytes_max: Option<u64>,
 }
 
 /// A member of the cluster.
@@ -114,6 +119,7 @@ impl AccountLimits {
                 .unwrap_or(self.schema_documents_bytes_max),
             events_per_second_max: own.events_per_second_max.unwrap_or(self.events_per_second_max),
             bytes_per_second_max: own.bytes_per_second_max.unwrap_or(self.bytes_per_second_max),
+            retained_bytes_max: own.retained_bytes_max.unwrap_or(self.retained_bytes_max),
         }
     }
 }
@@ -128,6 +134,7 @@ impl From<AccountLimits> for OwnLimits {
             schema_documents_bytes_max: Some(limits.schema_documents_bytes_max),
             events_per_second_max: Some(limits.events_per_second_max),
             bytes_per_second_max: Some(limits.bytes_per_second_max),
+            retained_bytes_max: Some(limits.retained_bytes_max),
         }
     }
 }
@@ -196,6 +203,7 @@ impl Default for AccountLimits {
             schema_documents_bytes_max: schema_documents_bytes_max(),
             events_per_second_max: Self::UNLIMITED,
             bytes_per_second_max: Self::UNLIMITED,
+            retained_bytes_max: Self::UNLIMITED,
         }
     }
 }

@@ -18,7 +18,9 @@ use crate::{
 
 /// Version of the newest commands that this program reads and writes. A command has the version that its change came with, so
 /// that a cluster goes on while its nodes are upgraded, until somebody makes a newer change.
-const VERSION: u32 = 8;
+const VERSION: u32 = 9;
+/// Version of subaccounts, audit records and all that came with them.
+const SUBACCOUNTS: u32 = 8;
 /// Version of changes of the cluster by operators.
 const CLUSTER_CHANGES: u32 = 7;
 /// Version of all changes that no later version brought.
@@ -26,7 +28,8 @@ const VERSION_BEFORE: u32 = 6;
 /// The oldest version that this program reads. Version 4 added the delivery settings of sinks, version 5 conditions and
 /// the secret before a rotation, version 6 certificates of sinks, and the roles and ends of keys, version 7 changes of
 /// the cluster by operators, version 8 subaccounts, the end of accounts, keys that sign webhooks, promises of schemas,
-/// wildcards, rates of publishing, subscriptions that begin anew, system types, more settings and kinds of sinks, and audit records.
+/// wildcards, rates of publishing, subscriptions that begin anew, system types, more settings and kinds of sinks, and audit records,
+/// version 9 limits of retained bytes.
 const OLDEST: u32 = 3;
 /// Earlier commands carry the bare hash of a key's secret.
 const KEYED_HASHES_SINCE: u32 = 6;
@@ -205,6 +208,12 @@ impl Change {
     fn version(&self) -> u32 {
         let signs = |key: &KeyRecord| key.signing_secret.is_some();
         let is_new = match self {
+            Self::SetLimits(limits) if limits.retained_bytes_max != AccountLimits::UNLIMITED => {
+                return VERSION;
+            }
+            Self::Cluster(ClusterChange::OwnLimits { limits, .. }) if limits.retained_bytes_max.is_some() => {
+                return VERSION;
+            }
             Self::CreateAccount(account) => account.parent.is_some(),
             Self::DeleteAccount { .. } | Self::SeekSubscription { .. } | Self::AuditWritten(_) => true,
             Self::CreateSchema { compatibility, .. } | Self::UpdateSchema { compatibility, .. } => {
@@ -223,7 +232,7 @@ impl Change {
             Self::Cluster(_) => return CLUSTER_CHANGES,
             _ => false,
         };
-        if is_new { VERSION } else { VERSION_BEFORE }
+        if is_new { SUBACCOUNTS } else { VERSION_BEFORE }
     }
 }
 
@@ -298,7 +307,11 @@ impl Command {
     }
 
     pub(crate) fn by(self, actor: Option<Actor>) -> Self {
-        Self { actor, version: if actor.is_some() { VERSION } else { self.version }, ..self }
+        Self {
+            actor,
+            version: if actor.is_some() { self.version.max(SUBACCOUNTS) } else { self.version },
+            ..self
+        }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

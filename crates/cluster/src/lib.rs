@@ -25,5 +25,5 @@ pub use self::{
     founders::{FounderStanding, Founders, FoundersError},
     founding::{Founding, FoundingError},
     peer::{PeerTls, TcpTransport},
-    replicas::{OpenError, Replicas, ReplicasParts, StreamOptions, append_rates},
+    replicas::{OpenError, Replicas, ReplicasParts, StreamOptions, append_limits},
 };

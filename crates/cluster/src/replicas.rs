@@ -7,7 +7,7 @@ use fanfare_catalog::{
 };
 use fanfare_model::{PartitionId, ReplicaId, Stream};
 use fanfare_partition::{
-    AppendRate, AppendRates, Budgets, DiskCondition, Member, Partition, PartitionOptions, PartitionReplica,
+    AppendLimit, AppendLimits, Budgets, DiskCondition, Member, Partition, PartitionOptions, PartitionReplica,
     disk_reserve_bytes, is_to_be_replaced,
 };
 use fanfare_raft::Host;
@@ -71,7 +71,7 @@ impl Replicas {
     /// If the catalog does not take a placement, or a partition does not open. A damaged partition opens as one that
     /// answers with its damage.
     pub async fn open(parts: ReplicasParts) -> Result<Self, OpenError> {
-        let budgets = parts.budgets.with_append_rates(append_rates(parts.catalog.watch()));
+        let budgets = parts.budgets.with_append_limits(append_limits(parts.catalog.watch()));
         let parts = ReplicasParts { budgets, ..parts };
         let mut catalog = parts.catalog.watch();
         let enough = catalog.wait_for(|view| view.cluster.brokers.len() >= parts.replication).await;
@@ -166,15 +166,16 @@ impl ReplicasParts {
     }
 }
 
-/// The rates of accounts as the catalog has them.
+/// The limits of accounts as the catalog has them.
 #[must_use]
-pub fn append_rates(views: watch::Receiver<Arc<View>>) -> AppendRates {
+pub fn append_limits(views: watch::Receiver<Arc<View>>) -> AppendLimits {
     let limit = |max: u64| Some(max).filter(|max| *max != AccountLimits::UNLIMITED);
-    AppendRates::new(move |account| {
+    AppendLimits::new(move |account| {
         let limits = views.borrow().cluster.limits_of(account);
-        AppendRate {
+        AppendLimit {
             events_max: limit(limits.events_per_second_max),
             bytes_max: limit(limits.bytes_per_second_max),
+            retained_bytes_max: limit(limits.retained_bytes_max),
         }
     })
 }

@@ -3,7 +3,13 @@
 use fanfare_catalog::{AccountLimits, ClusterChange, OwnLimits, Role, Tenant};
 use fanfare_model::AccountId;
 
-use crate::{control::Control, error::ControlError};
+use crate::{
+    control::Control,
+    error::{ControlError, FieldViolation},
+};
+
+/// A partition gives an account's bytes back in steps of 64 MiB: below two of them, an account might never get room again.
+const RETAINED_BYTES_MIN: u64 = 128 << 20;
 
 /// Control of the most that one account may have.
 pub struct LimitsControl<'a> {
@@ -43,22 +49,23 @@ impl<'a> LimitsControl<'a> {
     /// every account, and what it leaves out is as in a new cluster.
     ///
     /// # Errors
-    /// If there is no such account, or the catalog does not take the change.
+    /// If there is no such account, a limit is too low, or the catalog does not take the change.
     pub async fn update(
         &self,
         id: &str,
         change: impl FnOnce(OwnLimits) -> OwnLimits,
     ) -> Result<LimitsView, ControlError> {
         let (stored, catalog) = (self.find(id)?, self.control.catalog.by(self.tenant));
-        match self.account(id)? {
-            None => {
-                let limits = change(OwnLimits::from(stored.limits));
-                catalog.set_limits(AccountLimits::default().with(limits)).await?;
-            }
-            Some(account) => {
-                let limits = change(stored.own);
-                catalog.change_cluster(ClusterChange::OwnLimits { account, limits }).await?;
-            }
+        let account = self.account(id)?;
+        let limits = change(if account.is_some() { stored.own } else { stored.limits.into() });
+        if limits.retained_bytes_max.is_some_and(|bytes| bytes < RETAINED_BYTES_MIN) {
+            let problem =
+                format!("is below {RETAINED_BYTES_MIN} (128 MiB): raise it, or limit the bytes per second");
+            return Err(FieldViolation::new("limits.retained_bytes_max", problem).into());
+        }
+        match account {
+            None => catalog.set_limits(AccountLimits::default().with(limits)).await?,
+            Some(account) => catalog.change_cluster(ClusterChange::OwnLimits { account, limits }).await?,
         }
         self.find(id)
     }

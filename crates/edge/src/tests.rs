@@ -22,7 +22,7 @@ use fanfare_catalog::{
     Catalog, CatalogOptions, ClusterChange, EventTypeStatus, FORMAT_VERSION, NewEventType, NewKey, Tenant,
     ViewStorage,
 };
-use fanfare_cluster::{Directory, append_rates};
+use fanfare_cluster::{Directory, append_limits};
 use fanfare_control::{ClusterControl, Control};
 use fanfare_delivery::{Delivery, DeliveryOptions, DeliveryParts, RetryPolicy};
 use fanfare_environment::Environment;
@@ -30,7 +30,7 @@ use fanfare_ingest::{EventReader, Ingest, IngestLimits, IngestParts, ReadLimits}
 use fanfare_log::{MemoryFileSystem, Store, StoreOptions};
 use fanfare_model::{AccountId, PartitionId, ReplicaId, Stream, Timestamp};
 use fanfare_partition::{
-    AppendRates, Budgets, MemoryLimits, Partition, PartitionOptions, PartitionReplica, Role,
+    AppendLimits, Budgets, MemoryLimits, Partition, PartitionOptions, PartitionReplica, Role,
 };
 use fanfare_proto::{
     cloudevents::v1::{
@@ -179,7 +179,7 @@ impl Node {
         let store = open_store(fs.clone());
         let host = Host::without_peers(store, Environment::system().with_clock(clock.clone()));
         let catalog = open_catalog(&host, dir.path(), catalog).await;
-        let (rates, mut events) = (append_rates(catalog.watch()), Vec::new());
+        let (rates, mut events) = (append_limits(catalog.watch()), Vec::new());
         for index in 0..partitions_here {
             let id = PartitionId::events(index);
             events.push(open_partition(id, &host, &rates, tasks.clone()).await);
@@ -314,7 +314,7 @@ async fn open_catalog(host: &Host, dir: &Path, options: CatalogOptions) -> Catal
     timeout(DEADLINE, opened).await.expect("it opens in time").expect("it opens")
 }
 
-async fn open_partition(id: PartitionId, host: &Host, rates: &AppendRates, tasks: TaskTracker) -> Partition {
+async fn open_partition(id: PartitionId, host: &Host, rates: &AppendLimits, tasks: TaskTracker) -> Partition {
     let options = PartitionOptions {
         retention_ms: u64::MAX / 2,
         retention_bytes: 1 << 30,
@@ -327,7 +327,7 @@ async fn open_partition(id: PartitionId, host: &Host, rates: &AppendRates, tasks
     let limits =
         MemoryLimits { dedup_bytes_max: 8 << 20, queue_bytes_max: 64 << 20, read_cache_bytes_max: 16 << 20 };
     let alone = PartitionReplica::alone(id, ReplicaId(1), host);
-    let budgets = Budgets::new(limits, 1).with_append_rates(rates.clone());
+    let budgets = Budgets::new(limits, 1).with_append_limits(rates.clone());
     let partition = Partition::open(alone, host, options, &budgets, tasks).await.unwrap();
     let mut role = partition.role();
     let leads = role.wait_for(|role| matches!(role, Role::Leader { .. } | Role::Failed));

@@ -12,39 +12,47 @@ const BURST: Duration = Duration::from_secs(1);
 /// Accounts that are looked through for those that owe nothing when another one comes.
 const ACCOUNTS_KEPT: usize = 1024;
 
-/// The most that an account may append in a second; none is no limit.
+/// The most that an account may append; none is no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct AppendRate {
+pub struct AppendLimit {
+    /// In a second.
     pub events_max: Option<u64>,
+    /// In a second.
     pub bytes_max: Option<u64>,
+    /// Within the retention of a partition that has a [`Quota`](crate::Quota).
+    pub retained_bytes_max: Option<u64>,
 }
 
-/// Tells the rate of an account, as it is at present. Cheap to clone.
+/// Tells the limit of an account, as it is at present. Cheap to clone.
 #[derive(Clone)]
-pub struct AppendRates(Arc<dyn Fn(AccountId) -> AppendRate + Send + Sync>);
+pub struct AppendLimits(Arc<dyn Fn(AccountId) -> AppendLimit + Send + Sync>);
 
 /// Counts what the accounts of one partition append.
 pub(crate) struct AppendRateLimiter {
     /// None limits nobody.
-    rates: Option<AppendRates>,
+    rates: Option<AppendLimits>,
     started: Instant,
     /// By account, the time since the start at which its rate has made up for all that it appended.
     paid_at: Mutex<HashMap<AccountId, Duration>>,
 }
 
-impl AppendRates {
-    pub fn new(rate_of: impl Fn(AccountId) -> AppendRate + Send + Sync + 'static) -> Self {
+impl AppendLimits {
+    pub fn new(rate_of: impl Fn(AccountId) -> AppendLimit + Send + Sync + 'static) -> Self {
         Self(Arc::new(rate_of))
     }
-}
 
-impl fmt::Debug for AppendRates {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("AppendRates(…)")
+    pub(crate) fn of(&self, account: AccountId) -> AppendLimit {
+        self.0(account)
     }
 }
 
-impl AppendRate {
+impl fmt::Debug for AppendLimits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AppendLimits(…)")
+    }
+}
+
+impl AppendLimit {
     /// Time in which so much may come.
     fn time_of(self, events: usize, bytes: usize) -> Duration {
         let time = |count: usize, max: Option<u64>| match max {
@@ -56,7 +64,7 @@ impl AppendRate {
 }
 
 impl AppendRateLimiter {
-    pub(crate) fn new(rates: Option<AppendRates>) -> Self {
+    pub(crate) fn new(rates: Option<AppendLimits>) -> Self {
         Self { rates, started: Instant::now(), paid_at: Mutex::default() }
     }
 
@@ -65,9 +73,8 @@ impl AppendRateLimiter {
     /// # Errors
     /// The time after which the account may append again.
     pub(crate) fn admit(&self, account: AccountId, events: usize, bytes: usize) -> Result<(), Duration> {
-        let Some(AppendRates(rate_of)) = &self.rates else { return Ok(()) };
-        let rate = rate_of(account);
-        if rate == AppendRate::default() {
+        let rate = self.rates.as_ref().map(|rates| rates.of(account)).unwrap_or_default();
+        if rate.events_max.or(rate.bytes_max).is_none() {
             return Ok(());
         }
         let now = self.started.elapsed();
@@ -92,10 +99,10 @@ mod tests {
     fn limiter(events_max: Option<u64>, bytes_max: Option<u64>) -> AppendRateLimiter {
         let limited = AccountId::from_bytes([1; 16]);
         let rate_of = move |account| match account == limited {
-            true => AppendRate { events_max, bytes_max },
-            false => AppendRate::default(),
+            true => AppendLimit { events_max, bytes_max, retained_bytes_max: None },
+            false => AppendLimit::default(),
         };
-        AppendRateLimiter::new(Some(AppendRates::new(rate_of)))
+        AppendRateLimiter::new(Some(AppendLimits::new(rate_of)))
     }
 
     /// Events that get in within `seconds`, when one of `bytes` comes every millisecond.

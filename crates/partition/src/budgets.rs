@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use crate::AppendRates;
+use crate::AppendLimits;
 
 /// Bytes of memory that all partitions of a node may take together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct Budgets(Arc<Shared>);
 struct Shared {
     limits: MemoryLimits,
     /// None limits nobody.
-    append_rates: Option<AppendRates>,
+    append_limits: Option<AppendLimits>,
     partitions_expected: u64,
     open_partitions: AtomicU64,
 }
@@ -46,17 +46,17 @@ impl Budgets {
 
     /// The same, for partitions of which each account appends as `rates` tells. Partitions that are open count no more.
     #[must_use]
-    pub fn with_append_rates(self, rates: AppendRates) -> Self {
+    pub fn with_append_limits(self, rates: AppendLimits) -> Self {
         Self::of(self.0.limits, self.0.partitions_expected, Some(rates))
     }
 
-    fn of(limits: MemoryLimits, partitions_expected: u64, append_rates: Option<AppendRates>) -> Self {
+    fn of(limits: MemoryLimits, partitions_expected: u64, append_limits: Option<AppendLimits>) -> Self {
         let open_partitions = AtomicU64::new(0);
-        Self(Arc::new(Shared { limits, append_rates, partitions_expected, open_partitions }))
+        Self(Arc::new(Shared { limits, append_limits, partitions_expected, open_partitions }))
     }
 
-    pub(crate) fn append_rates(&self) -> Option<AppendRates> {
-        self.0.append_rates.clone()
+    pub(crate) fn append_limits(&self) -> Option<AppendLimits> {
+        self.0.append_limits.clone()
     }
 
     pub(crate) fn share(&self) -> BudgetShare {

@@ -22,7 +22,7 @@ pub enum AppendError {
     EarlierFailed { partition: PartitionId },
     /// The account's or the stream's retained bytes are at the quota; not appended. Room comes with retention.
     #[error(
-        "partition {partition} is full, and account {account} keeps more in it than its share; publish again when older events have left"
+        "account {account} keeps as many bytes in partition {partition} as its limit or its share allows; publish again when older events have left"
     )]
     OverQuota { partition: PartitionId, account: AccountId },
     /// The account appends faster than it may; not appended. Repeat after `retry_after_ms`.

@@ -42,7 +42,7 @@ pub use fanfare_raft::{GroupMembership, LeaderLease, LeadershipError, Member, Ro
 pub(crate) use self::error::CodecError;
 pub use self::{
     append_order::AppendOrder,
-    append_rate::{AppendRate, AppendRates},
+    append_rate::{AppendLimit, AppendLimits},
     batch::{RecordBatch, RecordBatchBuilder, RecordHeader, StoredBatch, StoredEvent},
     budgets::{Budgets, MemoryLimits},
     completion::{Appended, PendingAppend},

@@ -3,9 +3,17 @@
 //! The state machine counts what is retained ([`crate::state::usage`]); the leader's writer refuses an append that would
 //! take the count, with all that is in flight, over a limit.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use fanfare_model::AccountId;
+
+use crate::AppendLimits;
 
 /// Retained bytes that a partition may hold: tables and bodies of its events, without the log's own overhead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,6 +23,25 @@ pub enum Quota {
     /// No account holds more while others' events keep the log from being trimmed: see
     /// [`crate::Partition::decide_trim`].
     Share { account_bytes_max: u64 },
+}
+
+/// The quota of a stream, and the limits that operators gave to accounts.
+pub(crate) struct Quotas {
+    pub(crate) of_stream: Quota,
+    /// Accounts are held to their shares now.
+    pub(crate) holds_shares: Arc<AtomicBool>,
+    pub(crate) of_accounts: Option<AppendLimits>,
+}
+
+impl Quotas {
+    /// The quotas that hold for the account at present.
+    pub(crate) fn of(&self, account: AccountId) -> impl Iterator<Item = Quota> {
+        let is_free =
+            matches!(self.of_stream, Quota::Share { .. }) && !self.holds_shares.load(Ordering::Relaxed);
+        let own = self.of_accounts.as_ref().and_then(|limits| limits.of(account).retained_bytes_max);
+        let own = own.map(|account_bytes_max| Quota::Limit { account_bytes_max, stream_bytes_max: u64::MAX });
+        own.into_iter().chain((!is_free).then_some(self.of_stream))
+    }
 }
 
 /// Retained bytes as of one applied entry.

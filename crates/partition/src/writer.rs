@@ -13,15 +13,7 @@
 
 mod planned_ack;
 
-use std::{
-    collections::VecDeque,
-    future::Future,
-    pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-};
+use std::{collections::VecDeque, future::Future, pin::Pin, sync::Arc};
 
 use fanfare_environment::{Bug, planted};
 use fanfare_log::Store;
@@ -46,7 +38,7 @@ use crate::{
     entry::{self, BuiltEntry, EntryBuilder},
     machine::Machine,
     queued_append::{Request, WaitingAppend, refuse, role_error},
-    quota::{AccountBytes, Quota},
+    quota::{AccountBytes, Quotas},
     state::{Reply, usage},
 };
 
@@ -63,9 +55,7 @@ pub(crate) struct WriterParts {
     /// Takes what is queued here when this replica leads no more.
     pub(crate) forwarder: mpsc::Sender<WaitingAppend>,
     pub(crate) hash_seed: HashSeed,
-    pub(crate) quota: Option<Quota>,
-    /// Accounts are held to their shares now.
-    pub(crate) holds_shares: Arc<AtomicBool>,
+    pub(crate) quotas: Option<Quotas>,
     pub(crate) entry_bytes_max: usize,
     /// Free bytes below which no event is taken: the rest of the disk serves votes, cursors and trims.
     pub(crate) disk_reserve_bytes: u64,
@@ -287,16 +277,14 @@ impl Writer {
     ///
     /// Applied and in-flight bytes are all there are: no one else proposes events in this term.
     fn reserve_quota(&mut self, batch: &RecordBatch) -> Result<(), AppendError> {
-        let Some(quota) = self.parts.quota else { return Ok(()) };
+        let Some(quotas) = &self.parts.quotas else { return Ok(()) };
         let (account, bytes) = (batch.account, usage::bytes_of(batch.len(), batch.size_bytes()));
-        let is_free =
-            matches!(quota, Quota::Share { .. }) && !self.parts.holds_shares.load(Ordering::Relaxed);
-        let fits = || {
+        let fits = |quota| {
             let applied =
                 self.parts.group.read(|machine| (machine.usage(account), machine.positions().high_watermark));
             self.unapplied_usage(applied.1).fits(quota, applied.0, account, bytes)
         };
-        if is_free || fits() {
+        if quotas.of(account).all(fits) {
             self.inflight_usage.add(account, bytes);
             return Ok(());
         }
@@ -439,7 +427,7 @@ impl Writer {
     fn remove_inflight(&mut self, identities: &[(AccountId, Vec<RecordHeader>)]) {
         for (account, records) in identities {
             self.inflight_ids.remove(*account, records);
-            if self.parts.quota.is_some() {
+            if self.parts.quotas.is_some() {
                 self.inflight_usage.remove(*account, bytes_of(records));
             }
         }

@@ -163,8 +163,8 @@ fn an_older_command_is_refused_by_its_version_alone() {
 
 #[test]
 fn a_newer_command_is_refused_by_its_version_alone() {
-    let stored = br#"{"change":{"split_atom":[1,2]},"v":9,"who":"knows"}"#;
-    assert_eq!(Command::decode(stored), Err(CommandError::Newer { version: 9 }));
+    let stored = br#"{"change":{"split_atom":[1,2]},"v":99,"who":"knows"}"#;
+    assert_eq!(Command::decode(stored), Err(CommandError::Newer { version: 99 }));
 }
 
 #[test]

@@ -34,6 +34,9 @@ pub struct LimitsArguments {
     /// Most bytes of events published in a second [default: no limit]
     #[arg(long, value_name = "BYTES|default")]
     bytes_per_second_max: Option<NewLimit>,
+    /// Most bytes of events within their retention, at least 128 MiB [default: no limit]
+    #[arg(long, value_name = "BYTES|default")]
+    retained_bytes_max: Option<NewLimit>,
 }
 
 /// None is the default: that of every account, or that of a new cluster.
@@ -85,6 +88,7 @@ fn request(arguments: LimitsArguments) -> v1::UpdateAccountLimitsRequest {
         schema_documents_bytes_max: limit("schema_documents_bytes_max", arguments.schema_documents_bytes_max),
         events_per_second_max: limit("events_per_second_max", arguments.events_per_second_max),
         bytes_per_second_max: limit("bytes_per_second_max", arguments.bytes_per_second_max),
+        retained_bytes_max: limit("retained_bytes_max", arguments.retained_bytes_max),
     };
     v1::UpdateAccountLimitsRequest {
         account_id: arguments.id.unwrap_or_default(),
@@ -103,6 +107,7 @@ fn fields(limits: v1::AccountLimits) -> OutputFields {
         ("schemaDocumentsBytesMax", limits.schema_documents_bytes_max),
         ("eventsPerSecondMax", limits.events_per_second_max),
         ("bytesPerSecondMax", limits.bytes_per_second_max),
+        ("retainedBytesMax", limits.retained_bytes_max),
     ];
     let set = limits.into_iter().filter_map(|(name, limit)| Some((name, limit?)));
     set.fold(OutputFields::new(), |fields, (name, limit)| fields.with(name, &limit))

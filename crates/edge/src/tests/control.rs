@@ -19,7 +19,7 @@ mod tenants;
 use std::path::PathBuf;
 
 use fanfare_model::{EventIdHash, KeyHash};
-use fanfare_partition::{AppendRate, RecordBatchBuilder};
+use fanfare_partition::{AppendLimit, RecordBatchBuilder};
 use fanfare_proto::v1::{
     self, dead_letter_service_client::DeadLetterServiceClient,
     event_type_service_client::EventTypeServiceClient, schema_service_client::SchemaServiceClient,
@@ -139,7 +139,7 @@ async fn damaged(partitions: &[PartitionId]) -> MemoryFileSystem {
     let fs = MemoryFileSystem::default();
     let (store, tasks) = (open_store(fs.clone()), TaskTracker::new());
     let host = Host::without_peers(store.clone(), Environment::system());
-    let unlimited = AppendRates::new(|_| AppendRate::default());
+    let unlimited = AppendLimits::new(|_| AppendLimit::default());
     for id in partitions {
         let partition = open_partition(*id, &host, &unlimited, tasks.clone()).await;
         let mut batch = RecordBatchBuilder::new(AccountId::from_bytes([1; 16]), 1);

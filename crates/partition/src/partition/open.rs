@@ -29,6 +29,7 @@ use crate::{
     forwarding::{self, ForwardingParts},
     index_keys,
     machine::{Machine, MachineParts},
+    quota::Quotas,
     reader::{Reader, ReaderParts},
     retention_policy::RetentionPolicy,
     writer::{Writer, WriterParts},
@@ -121,6 +122,7 @@ impl Partition {
         let (forwarder, waiting) = mpsc::channel(QUEUE_BATCHES_MAX);
         let (stop, writer_finished) = (CancellationToken::new(), CancellationToken::new());
         let holds_shares = Arc::new(AtomicBool::new(false));
+        let limits = budgets.append_limits().filter(|_| id.stream == Stream::Events);
         let parts = WriterParts {
             id,
             group: group.clone(),
@@ -129,8 +131,11 @@ impl Partition {
             admission: admission.clone(),
             forwarder: forwarder.clone(),
             hash_seed,
-            quota: options.quota,
-            holds_shares: holds_shares.clone(),
+            quotas: options.quota.map(|of_stream| Quotas {
+                of_stream,
+                holds_shares: holds_shares.clone(),
+                of_accounts: limits.clone(),
+            }),
             entry_bytes_max: options.entry_bytes_max as usize,
             disk_reserve_bytes: disk_reserve_bytes(options.segment_bytes),
             tasks: tasks.clone(),
@@ -142,9 +147,7 @@ impl Partition {
             group: group.clone(),
             role: role.clone(),
             admission,
-            rate: Arc::new(AppendRateLimiter::new(
-                budgets.append_rates().filter(|_| id.stream == Stream::Events),
-            )),
+            rate: Arc::new(AppendRateLimiter::new(limits)),
             writer,
             forwarder,
             stop: stop.clone(),

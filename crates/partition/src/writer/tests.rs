@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::{
-    AppendOrder, Appended, Budgets, MemoryLimits, PendingAppend,
+    AppendLimit, AppendLimits, AppendOrder, Appended, Budgets, MemoryLimits, PendingAppend, Quota,
     batch::tests::batch,
     budgets::BudgetShare,
     machine::MachineParts,
@@ -97,8 +97,11 @@ impl Replica {
             // Nobody takes what is passed on: it is refused.
             forwarder: mpsc::channel(1).0,
             hash_seed,
-            quota,
-            holds_shares: Arc::default(),
+            quotas: quota.map(|of_stream| Quotas {
+                of_stream,
+                holds_shares: Arc::default(),
+                of_accounts: None,
+            }),
             entry_bytes_max: 1 << 20,
             disk_reserve_bytes: RESERVE_BYTES,
             tasks: TaskTracker::new(),
@@ -463,7 +466,7 @@ async fn account_over_its_share_is_refused_while_the_stream_is_full_and_others_a
     let mut node =
         Replica::alone_with(MemoryFileSystem::default(), (PartitionId::events(0), Some(quota))).await;
     node.commit(None, &["a", "b", "c", "d"]).await.expect("nobody else needs the room");
-    node.writer.parts.holds_shares.store(true, Ordering::Relaxed);
+    node.writer.parts.quotas.as_mut().unwrap().holds_shares = Arc::new(true.into());
     let refused = node.commit(None, &["e"]).await;
     assert!(matches!(refused, Err(AppendError::OverQuota { .. })), "{refused:?}");
     let (mut request, pending) = node.request(None, &["f", "g"]);
@@ -471,4 +474,16 @@ async fn account_over_its_share_is_refused_while_the_stream_is_full_and_others_a
     node.writer.hand_over(request).await;
     node.settle().await;
     assert_eq!(pending.outcome().unwrap(), committed_at(4));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_accounts_own_limit_holds_although_the_stream_has_room() {
+    let quota = Some(Quota::Share { account_bytes_max: 1 << 20 });
+    let mut node = Replica::alone_with(MemoryFileSystem::default(), (PartitionId::events(0), quota)).await;
+    node.commit(None, &["a"]).await.unwrap();
+    let limit = AppendLimit { retained_bytes_max: Some(2 * usage::bytes_of(1, 2)), ..AppendLimit::default() };
+    node.writer.parts.quotas.as_mut().unwrap().of_accounts = Some(AppendLimits::new(move |_| limit));
+    node.commit(None, &["b"]).await.unwrap();
+    let refused = node.commit(None, &["c"]).await;
+    assert!(matches!(refused, Err(AppendError::OverQuota { .. })), "{refused:?}");
 }

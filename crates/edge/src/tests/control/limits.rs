@@ -40,6 +40,9 @@ async fn an_operator_changes_limits_that_hold_for_the_next_object() {
     assert_eq!(update("", sinks(None), &["sinks_max"]).await.unwrap().limits, Some(every));
     acme.sink(webhook("https://example.com/")).await.unwrap();
     assert_eq!(field(&update("", sinks(None), &["sinks"]).await.unwrap_err()), "update_mask");
+    let retained = |bytes| AccountLimits { retained_bytes_max: Some(bytes), ..AccountLimits::default() };
+    assert_eq!(field(&update(&id, retained(1), &[]).await.unwrap_err()), "limits.retained_bytes_max");
+    assert_eq!(update(&id, retained(1 << 30), &[]).await.unwrap().own, Some(retained(1 << 30)));
     let unknown = update("AC00000000000000000000000000000000", sinks(Some(1)), &[]).await.unwrap_err();
     assert_eq!(told(&unknown), (Code::NotFound, "ACCOUNT_UNKNOWN".to_owned()));
 }
