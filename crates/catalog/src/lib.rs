@@ -47,7 +47,7 @@ pub use event_type::{
 pub use key::{NewKey, Tenant, key_text};
 pub use request::{RequestId, RequestRecord, RequestedObject};
 pub use subscription::{NewSink, NewSubscription, SinkChange};
-pub use view::{AccountView, SystemTypes, View};
+pub use view::{AccountView, SystemTypes, View, differing};
 #[cfg(test)]
 pub(crate) use view_store::RebuildReason;
 pub(crate) use view_store::ViewStart;

@@ -142,3 +142,19 @@ impl View {
         }
     }
 }
+
+/// Each key whose object was created, replaced or deleted, with the old object and the new one, ascending. Views share
+/// unchanged objects, so equal pointers are equal objects.
+pub fn differing<'a, K: Ord, V>(
+    old: &'a BTreeMap<K, Arc<V>>,
+    new: &'a BTreeMap<K, Arc<V>>,
+) -> impl Iterator<Item = (&'a K, Option<&'a V>, Option<&'a V>)> {
+    let (mut old, mut new) = (old.iter().peekable(), new.iter().peekable());
+    let pairs = std::iter::from_fn(move || {
+        let key = [old.peek(), new.peek()].into_iter().flatten().map(|(key, _)| *key).min()?;
+        let [old, new] = [&mut old, &mut new]
+            .map(|side| side.next_if(|(next, _)| *next == key).map(|(_, object)| &**object));
+        Some((key, old, new))
+    });
+    pairs.filter(|(_, old, new)| old.map(std::ptr::from_ref) != new.map(std::ptr::from_ref))
+}

@@ -22,9 +22,9 @@ use std::{
     time::Duration,
 };
 
-use fanfare_catalog::{AccountView, View};
+use fanfare_catalog::View;
 use fanfare_environment::{Bug, planted};
-use fanfare_model::{AccountId, Offset, SubscriptionId};
+use fanfare_model::{Offset, SubscriptionId};
 use fanfare_partition::{AccountFilter, Attachment, CommandError, Positions};
 use tokio::{
     sync::watch,
@@ -55,7 +55,7 @@ pub(crate) struct PartitionLeader {
     term: u64,
     index: FilterIndex<Arc<Subscription>>,
     /// The catalog as far as it was taken into account here.
-    seen: BTreeMap<AccountId, Arc<AccountView>>,
+    seen: Arc<View>,
     /// The newest revision of the catalog that anything was attached under.
     newest_attached: u64,
     /// The catalog has not been as new as that yet: nothing can be matched.
@@ -122,7 +122,7 @@ impl PartitionLeader {
         let mut leader = Self {
             term,
             index: FilterIndex::default(),
-            seen: BTreeMap::new(),
+            seen: Arc::default(),
             newest_attached: 0,
             awaits_catalog: true,
             positions: context.partition.positions(),

@@ -9,7 +9,7 @@ use fanfare_model::{AccountId, Sink, SinkConfig, Subscription};
 use serde_json::{Value, json};
 
 use super::{Draft, Object};
-use crate::{AccountView, Actor, ApiKey, AuditRecord, ClusterView, EventType, Schema, View};
+use crate::{AccountView, Actor, ApiKey, AuditRecord, ClusterView, EventType, Schema, View, differing};
 
 /// Records that wait in one account. A change is never refused for its record: it may be the one that mends the cluster.
 const WAITING_MAX: usize = 1000;
@@ -76,21 +76,6 @@ fn push(waiting: &mut BTreeMap<u64, Arc<AuditRecord>>, record: Arc<AuditRecord>)
     {
         Arc::make_mut(next).omitted += oldest.omitted + 1;
     }
-}
-
-/// Each key whose object was created, replaced or deleted, with the old object and the new one.
-fn differing<'a, K: Ord, V>(
-    old: &'a BTreeMap<K, Arc<V>>,
-    new: &'a BTreeMap<K, Arc<V>>,
-) -> impl Iterator<Item = (&'a K, Option<&'a V>, Option<&'a V>)> {
-    let (mut old, mut new) = (old.iter().peekable(), new.iter().peekable());
-    let pairs = std::iter::from_fn(move || {
-        let key = [old.peek(), new.peek()].into_iter().flatten().map(|(key, _)| *key).min()?;
-        let [old, new] = [&mut old, &mut new]
-            .map(|side| side.next_if(|(next, _)| *next == key).map(|(_, object)| &**object));
-        Some((key, old, new))
-    });
-    pairs.filter(|(_, old, new)| old.map(std::ptr::from_ref) != new.map(std::ptr::from_ref))
 }
 
 fn of_objects<'a>(old: &'a AccountView, new: &'a AccountView) -> impl Iterator<Item = ObjectChange> {

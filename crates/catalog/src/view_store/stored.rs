@@ -12,7 +12,7 @@ use super::{
     key::{self, CLUSTER, HEADER, Kind},
 };
 use crate::{
-    Account, AccountView, ApiKey, AuditRecord, ClusterView, EventType, RequestRecord, Schema, View, hex,
+    AccountView, ApiKey, AuditRecord, ClusterView, EventType, RequestRecord, Schema, View, differing, hex,
     machine::Applied,
     state::{PositionRecord, State, StateHeader},
 };
@@ -144,7 +144,7 @@ fn sum_of(key: &[u8], value: &[u8]) -> u128 {
 /// Objects of one kind in a view.
 type Objects<K, V> = BTreeMap<K, Arc<V>>;
 
-/// The operations from one view to a later one. Views share unchanged objects, so equal pointers are equal objects.
+/// The operations from one view to a later one.
 struct Difference {
     operations: Vec<Operation>,
     digest: Digest,
@@ -158,28 +158,18 @@ impl Difference {
     }
 
     fn of_views(&mut self, old: &View, new: &View) {
-        for (id, view) in &new.accounts {
-            match old.accounts.get(id) {
-                Some(old) if Arc::ptr_eq(old, view) => {}
-                Some(old) => self.of_accounts(old, view),
-                None => {
-                    let key = key::encode(*id, Kind::Account, &[]);
-                    self.replace::<Account>(key, None, Some(&view.account));
-                    self.of_accounts(&AccountView::new(view.account.clone()), view);
-                }
+        for (id, old, new) in differing(&old.accounts, &new.accounts) {
+            let [before, after] = [old, new].map(|view| view.map(|view| &view.account));
+            if before != after {
+                self.replace(key::encode(*id, Kind::Account, &[]), before, after);
             }
-        }
-        for (id, view) in old.accounts.iter().filter(|(id, _)| !new.accounts.contains_key(id)) {
-            self.of_accounts(view, &AccountView::new(view.account.clone()));
-            self.replace(key::encode(*id, Kind::Account, &[]), Some(&view.account), None);
+            let empty = AccountView::new(after.or(before).expect("one of the views has the account").clone());
+            self.of_accounts(old.unwrap_or(&empty), new.unwrap_or(&empty));
         }
     }
 
     fn of_accounts(&mut self, old: &AccountView, new: &AccountView) {
         let id = new.account.id;
-        if old.account != new.account {
-            self.replace(key::encode(id, Kind::Account, &[]), Some(&old.account), Some(&new.account));
-        }
         self.of_objects(&old.keys, &new.keys, |key| key::encode(id, Kind::ApiKey, key.as_bytes()));
         self.of_objects(&old.event_types, &new.event_types, |name| {
             key::encode(id, Kind::EventType, name.as_bytes())
@@ -201,14 +191,8 @@ impl Difference {
         new: &Objects<K, V>,
         key_of: impl Fn(&K) -> Vec<u8>,
     ) {
-        for (name, object) in new {
-            match old.get(name) {
-                Some(old) if Arc::ptr_eq(old, object) => {}
-                old => self.replace(key_of(name), old.map(Deref::deref), Some(object)),
-            }
-        }
-        for (name, deleted) in old.iter().filter(|(name, _)| !new.contains_key(name)) {
-            self.replace(key_of(name), Some(deleted), None);
+        for (name, old, new) in differing(old, new) {
+            self.replace(key_of(name), old, new);
         }
     }
 

@@ -65,14 +65,6 @@ impl SubscriptionMap {
         self.accounts.get(&account)?.get(&id)
     }
 
-    pub(super) fn of_account(&self, account: AccountId) -> Vec<Arc<Subscription>> {
-        self.accounts.get(&account).into_iter().flat_map(BTreeMap::values).cloned().collect()
-    }
-
-    pub(super) fn accounts(&self) -> impl Iterator<Item = &AccountId> {
-        self.accounts.keys()
-    }
-
     /// In order of account and id.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Subscription>> {
         self.accounts.values().flat_map(BTreeMap::values)

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use fanfare_catalog::{AccountView, View};
+use fanfare_catalog::{AccountView, View, differing};
 use fanfare_model::{AccountId, SubscriptionId};
 use fanfare_partition::{Attach, Attachment, CommandError, Partition, Reason, Refusal};
 use futures_util::{StreamExt, stream};
@@ -37,30 +37,20 @@ impl PartitionLeader {
         if !self.is_as_new_as_attachments(&view) {
             return;
         }
-        self.awaits_catalog = false;
-        let ended: BTreeSet<_> = {
-            let subscriptions = self.context.subscriptions();
-            let accounts = subscriptions.accounts().chain(self.seen.keys());
-            accounts.filter(|account| !view.accounts.contains_key(account)).copied().collect()
-        };
-        for account in ended {
-            for id in self.seen.remove(&account).iter().flat_map(|earlier| earlier.sinks.keys()) {
-                self.context.delivery.sinks.remove(*id);
-            }
-            self.take_account(account, None);
+        let mut affected = BTreeSet::new();
+        if std::mem::take(&mut self.awaits_catalog) {
+            affected
+                .extend(self.context.subscriptions().iter().map(|attached| (attached.account, attached.id)));
         }
-        for (account, next) in &view.accounts {
-            if self.seen.get(account).is_some_and(|seen| Arc::ptr_eq(seen, next)) {
-                continue;
+        for (account, old, new) in differing(&self.seen.accounts, &view.accounts) {
+            let sinks = old.into_iter().flat_map(|old| old.sinks.keys());
+            for deleted in sinks.filter(|id| new.is_none_or(|new| !new.sinks.contains_key(id))) {
+                self.context.delivery.sinks.remove(*deleted);
             }
-            let earlier = self.seen.insert(*account, next.clone());
-            for id in earlier.iter().flat_map(|earlier| earlier.sinks.keys()) {
-                if !next.sinks.contains_key(id) {
-                    self.context.delivery.sinks.remove(*id);
-                }
-            }
-            self.take_account(*account, Some(next));
+            affected.extend(affected_subscriptions(old, new).into_iter().map(|id| (*account, id)));
         }
+        self.seen = view;
+        self.take_subscriptions(&affected);
         self.slot.notify();
     }
 
@@ -91,15 +81,12 @@ impl PartitionLeader {
 
     pub(super) fn reconciled(&mut self, changes: Vec<Changed>) -> Result<(), Exit> {
         self.pipeline.reconciling = false;
-        let mut accounts = BTreeSet::new();
+        let affected =
+            changes.iter().map(|Changed { change, .. }| (change.account(), change.subscription())).collect();
         for Changed { change, result } in changes {
             match (change, result) {
-                (Change::Attach(attach), Ok(Some(attachment))) => {
-                    accounts.insert(attach.account);
-                    self.attached(&attachment)?;
-                }
+                (Change::Attach(_), Ok(Some(attachment))) => self.attached(&attachment)?,
                 (Change::Detach { subscription, account, .. }, Ok(_)) => {
-                    accounts.insert(account);
                     self.on_detached(subscription, account);
                 }
                 (change, Err(CommandError::Refused(refusal))) => {
@@ -109,23 +96,18 @@ impl PartitionLeader {
                     } else {
                         tracing::error!(%partition, ?change, %refusal, "a change of a subscription was refused; retrying in a second");
                     }
-                    accounts.insert(change.account());
                     self.pipeline.postponed.insert(subscription, Instant::now() + RETRY);
                 }
                 // It concerns this subscription alone.
                 (change, Err(CommandError::Unreadable(error))) => {
                     let (partition, subscription) = (self.context.partition.id(), change.subscription());
                     tracing::warn!(%partition, %subscription, %error, "failed to find the start of a subscription; retrying in a second");
-                    accounts.insert(change.account());
                     self.pipeline.postponed.insert(subscription, Instant::now() + RETRY);
                 }
                 (_, Err(_)) | (Change::Attach(_), Ok(None)) => return Err(Exit::Failed),
             }
         }
-        for account in accounts {
-            let view = self.seen.get(&account).cloned();
-            self.take_account(account, view.as_ref());
-        }
+        self.take_subscriptions(&affected);
         self.slot.notify();
         Ok(())
     }
@@ -140,34 +122,33 @@ impl PartitionLeader {
         enough
     }
 
-    /// Makes subscriptions, index and pending changes of one account fit its view.
-    fn take_account(&mut self, account: AccountId, view: Option<&Arc<AccountView>>) {
-        self.pipeline.changes.retain(|change| change.account() != account);
-        let here = self.context.partition.id().index;
-        let is_in_shard = view.is_some_and(|view| view.account.shard.partitions.contains(&here));
-        // A subaccount may be made in any partition, and publish there before this node hears of it.
-        let is_here = |config: &fanfare_model::Subscription| is_in_shard || config.includes_subaccounts;
-        let subscriptions = self.context.subscriptions().of_account(account);
-        for subscription in &subscriptions {
-            let configured = view.and_then(|view| Some((view.subscriptions.get(&subscription.id)?, view)));
-            let Some((config, view)) = configured.filter(|(config, _)| is_here(config)) else {
-                self.retire(subscription);
-                continue;
-            };
-            if subscription.epoch < config.epoch {
-                // Pending events are cancelled when the new epoch is attached.
-                self.detach(subscription);
-                self.pipeline.changes.push_back(Change::attach(config));
-                continue;
-            }
-            self.equip(subscription, config, view);
-            if subscription.lock().attached_filters.revision() < config.revision {
-                self.pipeline.changes.push_back(Change::attach(config));
-            }
-        }
-        for (id, config) in view.into_iter().flat_map(|view| &view.subscriptions) {
-            if is_here(config) && self.context.subscriptions().get(account, *id).is_none() {
-                self.pipeline.changes.push_back(Change::attach(config));
+    /// Makes these subscriptions, their part of the index and their pending changes fit the catalog as it was seen.
+    pub(super) fn take_subscriptions(&mut self, ids: &BTreeSet<(AccountId, SubscriptionId)>) {
+        self.pipeline.changes.retain(|change| !ids.contains(&(change.account(), change.subscription())));
+        let (seen, here) = (self.seen.clone(), self.context.partition.id().index);
+        for &(account, id) in ids {
+            let configured =
+                seen.account(account).and_then(|view| Some((view.subscriptions.get(&id)?, view)));
+            // A subaccount may be made in any partition, and publish there before this node hears of it.
+            let configured = configured.filter(|(config, view)| {
+                config.includes_subaccounts || view.account.shard.partitions.contains(&here)
+            });
+            let attached = self.context.subscriptions().get(account, id).cloned();
+            match (attached, configured) {
+                (None, None) => {}
+                (None, Some((config, _))) => self.pipeline.changes.push_back(Change::attach(config)),
+                (Some(subscription), None) => self.retire(&subscription),
+                (Some(subscription), Some((config, _))) if subscription.epoch < config.epoch => {
+                    // Pending events are cancelled when the new epoch is attached.
+                    self.detach(&subscription);
+                    self.pipeline.changes.push_back(Change::attach(config));
+                }
+                (Some(subscription), Some((config, view))) => {
+                    self.equip(&subscription, config, view);
+                    if subscription.lock().attached_filters.revision() < config.revision {
+                        self.pipeline.changes.push_back(Change::attach(config));
+                    }
+                }
             }
         }
     }
@@ -274,6 +255,20 @@ impl Change {
             Self::Detach { account, .. } => *account,
         }
     }
+}
+
+/// The subscriptions that a change of their account may concern: all, if an object that they may name was replaced or deleted.
+fn affected_subscriptions(old: Option<&AccountView>, new: Option<&AccountView>) -> Vec<SubscriptionId> {
+    if let (Some(old), Some(new)) = (old, new)
+        && old.account == new.account
+        && Arc::ptr_eq(&old.system, &new.system)
+        && differing(&old.sinks, &new.sinks).all(|(_, before, _)| before.is_none())
+        && differing(&old.schemas, &new.schemas).next().is_none()
+        && differing(&old.event_types, &new.event_types).all(|(name, ..)| old.event_type(name).is_none())
+    {
+        return differing(&old.subscriptions, &new.subscriptions).map(|(id, ..)| *id).collect();
+    }
+    old.into_iter().chain(new).flat_map(|view| view.subscriptions.keys()).copied().collect()
 }
 
 async fn apply(partition: Partition, change: Change) -> Changed {
