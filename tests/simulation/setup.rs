@@ -160,6 +160,7 @@ async fn subscription(control: &Control, tenant: Tenant, route: Route) -> Result
         sink_id: sink.id.to_string(),
         selectors: selectors.collect(),
         includes_subaccounts: false,
+        drains_old_sink: false,
     };
     Ok(control.create_subscription(tenant, settings, StartAt::Earliest).await?.subscription.id.to_string())
 }

@@ -83,6 +83,7 @@ const SHARED_NAMES: &[(&str, usize)] = &[
 const WIDE_STRUCTS: &[(&str, &str, usize)] = &[
     ("cli", "BenchPublishArguments", 13),
     ("delivery", "PartitionLeader", 13),
+    ("model", "Subscription", 13),
     ("model", "WebhookConfig", 13),
     ("partition", "Writer", 13),
     ("server", "DeliveryConfig", 14),
@@ -96,7 +97,7 @@ const LONG_IMPLS: &[(&str, &str, usize)] = &[
     ("control", "Control", 600),
     ("edge", "ControlServices", 600),
     ("delivery", "PartitionLeader", 700),
-    ("delivery", "SubscriptionState", 1000),
+    ("delivery", "SubscriptionState", 1050),
     ("partition", "Partition", 500),
     ("log", "Log", 450),
 ];

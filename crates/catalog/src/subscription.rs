@@ -54,4 +54,7 @@ pub struct NewSubscription {
     pub types: Vec<SubscribedType>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub includes_subaccounts: bool,
+    /// An update to another sink leaves the events from before with the old one. They move otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drains_old_sink: bool,
 }

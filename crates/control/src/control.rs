@@ -156,6 +156,7 @@ mod tests {
             updated: Timestamp(revision),
             revision,
             includes_subaccounts: false,
+            earlier_sinks: Vec::new(),
         }
     }
 

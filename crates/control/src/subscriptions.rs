@@ -20,6 +20,8 @@ pub struct SubscriptionSettings {
     pub selectors: Vec<Selector>,
     /// Stays as it was created.
     pub includes_subaccounts: bool,
+    /// As [`NewSubscription::drains_old_sink`].
+    pub drains_old_sink: bool,
 }
 
 impl SubscriptionSettings {
@@ -35,6 +37,7 @@ impl SubscriptionSettings {
             sink_id: stored.sink.to_string(),
             selectors: stored.types.iter().map(selector).collect(),
             includes_subaccounts: stored.includes_subaccounts,
+            drains_old_sink: false,
         }
     }
 }
@@ -240,10 +243,11 @@ fn new_subscription(
     account: &AccountView,
     settings: SubscriptionSettings,
 ) -> Result<NewSubscription, FieldViolation> {
-    let SubscriptionSettings { description, sink_id, selectors, includes_subaccounts } = settings;
+    let SubscriptionSettings { description, sink_id, selectors, includes_subaccounts, drains_old_sink } =
+        settings;
     let sink = parse_id::<SinkId>("subscription.sink_id", &sink_id)?;
     let types = selectors.into_iter().map(|selector| resolved(account, selector)).collect();
-    Ok(NewSubscription { description, sink, types, includes_subaccounts })
+    Ok(NewSubscription { description, sink, types, includes_subaccounts, drains_old_sink })
 }
 
 /// The selector with the version that it stands for at this time. The catalog refuses types and versions that do not

@@ -23,4 +23,4 @@ pub use sink::{
     ClientCertificate, DeliveryProfile, DeliverySettings, KinesisConfig, NextAuthToken, PreviousSecret,
     Secret, Sink, SinkConfig, TwilioSegmentConfig, WebhookConfig, WebhookMethod,
 };
-pub use subscription::{StartAt, SubscribedType, Subscription};
+pub use subscription::{EarlierSink, StartAt, SubscribedType, Subscription};

@@ -13,6 +13,9 @@ pub struct Subscription {
     pub account: AccountId,
     pub description: String,
     pub sink: SinkId,
+    /// Sinks that keep the events from before a repoint, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_sinks: Vec<EarlierSink>,
     /// At least one; a type is named once.
     pub types: Vec<SubscribedType>,
     /// Events of the account's subaccounts are chosen too, of those made later as well. Never changes.
@@ -21,12 +24,20 @@ pub struct Subscription {
     pub paused: bool,
     /// Where delivery begins in each partition it is attached to.
     pub start: StartAt,
-    /// Raised by everything that makes old delivery state invalid: creation, seek, repoint.
+    /// Raised by everything that makes old delivery state invalid: creation and seek.
     pub epoch: u64,
     pub created: Timestamp,
     pub updated: Timestamp,
     /// Rises with every change; the spec revision.
     pub revision: u64,
+}
+
+/// The sink of a subscription up to a repoint. Its events go to the next sink if it is deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierSink {
+    pub sink: SinkId,
+    /// The revision of the repoint.
+    pub until: u64,
 }
 
 /// One event type of a subscription, or a wildcard.

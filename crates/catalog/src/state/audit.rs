@@ -145,10 +145,14 @@ fn schema(schema: &Schema) -> Value {
 }
 
 fn subscription(stored: &Subscription) -> Value {
-    json!({
+    let mut shown = json!({
         "description": stored.description, "sink_id": stored.sink, "selectors": stored.types, "paused": stored.paused,
         "receive_events_from_subaccounts": stored.includes_subaccounts, "start": stored.start,
-    })
+    });
+    if !stored.earlier_sinks.is_empty() {
+        shown["earlier_sinks"] = json!(stored.earlier_sinks);
+    }
+    shown
 }
 
 /// Fields of configurations that hold no secret. A field that is added later is hidden until it stands here.

@@ -1,11 +1,11 @@
 //! Subscriptions: everything they name exists for as long as they do.
 //!
 //! A subscription's epoch is the catalog's revision of its creation, or of the last time that it began anew, so none is ever
-//! used twice. An update raises only the revision: what was matched before goes where the subscription now points.
+//! used twice. An update raises only the revision, and cancels nothing.
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use fanfare_model::{AccountId, StartAt, SubscribedType, Subscription, SubscriptionId};
+use fanfare_model::{AccountId, EarlierSink, StartAt, SubscribedType, Subscription, SubscriptionId};
 
 use super::{Draft, Object, check_limit, check_revision};
 use crate::{
@@ -15,6 +15,7 @@ use crate::{
 
 const KIND: ObjectKind = ObjectKind::Subscription;
 const TYPES_MAX: usize = 100;
+const EARLIER_SINKS_MAX: usize = 16;
 
 impl Draft<'_> {
     pub(super) fn create_subscription(
@@ -35,6 +36,7 @@ impl Draft<'_> {
             account,
             description: spec.description,
             sink: spec.sink,
+            earlier_sinks: Vec::new(),
             types: spec.types,
             includes_subaccounts: spec.includes_subaccounts,
             paused: false,
@@ -57,10 +59,18 @@ impl Draft<'_> {
         let old = find(view, id)?;
         check_revision(KIND, &id.to_string(), expected_revision, old.revision)?;
         check(view, &spec, Some(old))?;
+        let earlier_sinks = earlier_sinks(view, old, &spec, self.revision())?;
         let NewSubscription { description, sink, types, .. } = spec;
         let (updated, revision) = (self.now, self.revision());
-        let subscription =
-            Subscription { description, sink, types, updated, revision, ..old.as_ref().clone() };
+        let subscription = Subscription {
+            description,
+            sink,
+            earlier_sinks,
+            types,
+            updated,
+            revision,
+            ..old.as_ref().clone()
+        };
         self.put_subscription(subscription)
     }
 
@@ -114,8 +124,37 @@ pub(super) fn seek(
     let stored = find(draft.account(account)?, id)?;
     check_revision(KIND, &id.to_string(), draft.expected_revision, stored.revision)?;
     let (updated, revision) = (draft.now, draft.revision());
-    let sought = Subscription { start, epoch: revision, updated, revision, ..stored.as_ref().clone() };
+    let sought = Subscription {
+        earlier_sinks: Vec::new(),
+        start,
+        epoch: revision,
+        updated,
+        revision,
+        ..stored.as_ref().clone()
+    };
     draft.put_subscription(sought)
+}
+
+/// The sinks that keep events after the update with the revision `until`.
+fn earlier_sinks(
+    view: &AccountView,
+    old: &Subscription,
+    spec: &NewSubscription,
+    until: u64,
+) -> Result<Vec<EarlierSink>, ChangeError> {
+    let mut earlier = old.earlier_sinks.clone();
+    if old.sink == spec.sink {
+        return Ok(earlier);
+    }
+    earlier.push(EarlierSink { sink: old.sink, until });
+    earlier.retain(|one| spec.drains_old_sink && view.sinks.contains_key(&one.sink));
+    if earlier.len() > EARLIER_SINKS_MAX {
+        let problem = format!(
+            "was given {EARLIER_SINKS_MAX} times in a row: delete an earlier sink, or repoint once without it"
+        );
+        return Err(ChangeError::invalid("drain_old_sink", problem));
+    }
+    Ok(earlier)
 }
 
 fn find(view: &AccountView, id: SubscriptionId) -> Result<&Arc<Subscription>, ChangeError> {

@@ -199,6 +199,7 @@ fn spec(types: &[(&str, Option<u32>)]) -> NewSubscription {
         sink: SINK,
         types: types.collect(),
         includes_subaccounts: false,
+        drains_old_sink: false,
     }
 }
 

@@ -26,6 +26,9 @@ pub(super) struct SubscriptionChangeArguments {
     /// Deliver to this sink from now on, with what is pending
     #[arg(long, value_name = "ID")]
     sink: Option<String>,
+    /// Leave pending events with the old sink; the new one begins when they are settled, or when the old one is deleted
+    #[arg(long, requires = "sink")]
+    drain_old_sink: bool,
     /// Event types, in the place of all before; may be repeated
     #[arg(long = "type", value_name = "TYPE[@VERSION]")]
     types: Vec<TypeArgument>,
@@ -60,7 +63,7 @@ pub(super) async fn run(arguments: UpdateSubscriptionArguments, session: &Sessio
 }
 
 fn request(arguments: UpdateSubscriptionArguments) -> v1::UpdateSubscriptionRequest {
-    let SubscriptionChangeArguments { sink, types, description } = arguments.change;
+    let SubscriptionChangeArguments { sink, drain_old_sink, types, description } = arguments.change;
     let given = [
         ("sink_id", sink.is_some()),
         ("selectors", !types.is_empty()),
@@ -74,7 +77,11 @@ fn request(arguments: UpdateSubscriptionArguments) -> v1::UpdateSubscriptionRequ
         description: description.unwrap_or_default(),
         ..v1::Subscription::default()
     };
-    v1::UpdateSubscriptionRequest { subscription: Some(subscription), update_mask: Some(FieldMask { paths }) }
+    v1::UpdateSubscriptionRequest {
+        subscription: Some(subscription),
+        update_mask: Some(FieldMask { paths }),
+        drain_old_sink,
+    }
 }
 
 pub(super) async fn delete(arguments: DeleteSubscriptionArguments, session: &Session) -> Result<(), Failure> {
@@ -143,7 +150,12 @@ mod tests {
         let change = SubscriptionChangeArguments { sink: sink(), ..Default::default() };
         assert_eq!(paths(change), ["sink_id"]);
         let types = vec!["a.b@2".parse().unwrap()];
-        let change = SubscriptionChangeArguments { sink: sink(), types, description: Some(String::new()) };
+        let change = SubscriptionChangeArguments {
+            sink: sink(),
+            types,
+            description: Some(String::new()),
+            drain_old_sink: false,
+        };
         assert_eq!(paths(change), ["sink_id", "selectors", "description"]);
     }
 

@@ -13,6 +13,7 @@ mod order;
 mod outage;
 mod quota;
 mod redrive;
+mod repoint;
 mod restart;
 mod retention;
 
@@ -511,6 +512,7 @@ fn subscription(sink: &Sink, types: &[&str]) -> NewSubscription {
         sink: sink.id,
         types: types.collect(),
         includes_subaccounts: false,
+        drains_old_sink: false,
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{ops::Range, sync::Arc};
 
 use fanfare_catalog::{AccountView, json_schema::SchemaCache};
-use fanfare_model::{Offset, Subscription};
+use fanfare_model::{Offset, SinkId, Subscription};
 use fanfare_partition::Attachment;
 
 use super::{Filter, FilterRecord, FilterRecordError};
@@ -49,6 +49,25 @@ impl AttachedFilters {
         self.spans.drain(..passed.max(self.spans.len().saturating_sub(FILTERS_MAX)));
         self.revision = next.revision;
         Ok(())
+    }
+
+    /// The sink of the event at `offset`, and the offset at which another sink follows, if one does.
+    pub(crate) fn sink_at(
+        &self,
+        offset: Offset,
+        subscription: &Subscription,
+        account: &AccountView,
+    ) -> (SinkId, Option<Offset>) {
+        let sink_of = |record: &FilterRecord| {
+            let keeping = subscription.earlier_sinks.iter().filter(|earlier| record.repoint < earlier.until);
+            keeping
+                .map(|earlier| earlier.sink)
+                .find(|sink| account.sinks.contains_key(sink))
+                .unwrap_or(subscription.sink)
+        };
+        let spans = &self.spans[self.spans[1..].partition_point(|(from, _)| *from <= offset)..];
+        let sink = sink_of(&spans[0].1);
+        (sink, spans.iter().find(|(_, record)| sink_of(record) != sink).map(|(from, _)| *from))
     }
 
     pub(crate) fn revision(&self) -> u64 {

@@ -1,7 +1,7 @@
 //! The persisted form of a filter: the spec of an attachment, whose bytes the partition keeps and never reads.
 //!
 //! ```text
-//! version u16 = 2
+//! version u16 = 2, or 3 and the revision of a repoint u64
 //! | count u32, per event type, strictly ascending: name, pinned u8 (0, or 1 and schema version u32)
 //! | count u32, per prefix, strictly ascending: prefix, which ends with '.' or is empty
 //! | expression u8 = 0, none
@@ -16,7 +16,8 @@ use std::{
 use fanfare_codec::{Malformed, Reader, Writer};
 use fanfare_model::Subscription;
 
-const VERSION: u16 = 2;
+const VERSION: u16 = 3;
+const VERSION_WITHOUT_REPOINT: u16 = 2;
 const NO_EXPRESSION: u8 = 0;
 
 /// The event types of a filter, each with its pinned schema version, and prefixes of event types.
@@ -24,12 +25,14 @@ const NO_EXPRESSION: u8 = 0;
 pub(crate) struct FilterRecord {
     types: BTreeMap<String, Option<u32>>,
     prefixes: BTreeSet<String>,
+    /// Revision of the newest repoint that drains its old sink; 0 without one. The filter's offset is the border between the sinks.
+    pub(super) repoint: u64,
 }
 
 /// The reason that bytes are no filter that this program can apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FilterRecordError {
-    #[error("the filter has version {0}, this program reads version {VERSION}")]
+    #[error("the filter has version {0}, this program reads {VERSION_WITHOUT_REPOINT} to {VERSION}")]
     Version(u16),
     /// Ignoring the expression would deliver events that the subscription excludes.
     #[error("the filter has an expression, which this program cannot apply")]
@@ -40,7 +43,8 @@ pub(crate) enum FilterRecordError {
 
 impl FilterRecord {
     pub(crate) fn of(subscription: &Subscription) -> Self {
-        let mut record = Self::default();
+        let repoint = subscription.earlier_sinks.last().map_or(0, |earlier| earlier.until);
+        let mut record = Self { repoint, ..Self::default() };
         for chosen in &subscription.types {
             match chosen.prefix() {
                 Some(prefix) => drop(record.prefixes.insert(prefix.to_owned())),
@@ -62,7 +66,11 @@ impl FilterRecord {
     /// Equal filters have equal bytes.
     pub(crate) fn encode(&self) -> Arc<[u8]> {
         let mut writer = Writer::new();
-        writer.u16(VERSION).count(self.types.len());
+        match self.repoint {
+            0 => writer.u16(VERSION_WITHOUT_REPOINT),
+            repoint => writer.u16(VERSION).u64(repoint),
+        };
+        writer.count(self.types.len());
         for (name, version) in &self.types {
             writer.text(name).bool(version.is_some());
             if let Some(version) = version {
@@ -81,11 +89,12 @@ impl FilterRecord {
     /// If the bytes are malformed, of another version, or carry an expression.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FilterRecordError> {
         let mut reader = Reader::new(bytes, "filter");
-        match reader.u16()? {
-            VERSION => {}
+        let repoint = match reader.u16()? {
+            VERSION_WITHOUT_REPOINT => 0,
+            VERSION => reader.u64()?,
             version => return Err(FilterRecordError::Version(version)),
-        }
-        let mut record = Self::default();
+        };
+        let mut record = Self { repoint, ..Self::default() };
         for _ in 0..reader.count(TYPE_BYTES_MIN)? {
             let name = reader.text()?;
             let version = if reader.bool()? { Some(reader.u32()?) } else { None };
@@ -118,7 +127,7 @@ const PREFIX_BYTES_MIN: usize = 4;
 
 impl FromIterator<(String, Option<u32>)> for FilterRecord {
     fn from_iter<I: IntoIterator<Item = (String, Option<u32>)>>(types: I) -> Self {
-        Self { types: types.into_iter().collect(), prefixes: BTreeSet::new() }
+        Self { types: types.into_iter().collect(), ..Self::default() }
     }
 }
 
@@ -145,7 +154,11 @@ mod tests {
             \x02\x00\x00\x00\x05\x00\x00\x00order\x00\x06\x00\x00\x00refund\x01\x12\x00\x00\x00\
             \x02\x00\x00\x00\x00\x00\x00\x00\x09\x00\x00\x00com.acme.\x00";
         assert_eq!(*record.encode(), *golden);
-        assert_eq!(FilterRecord::decode(golden), Ok(record));
+        assert_eq!(FilterRecord::decode(golden), Ok(record.clone()));
+        let (record, golden) =
+            (FilterRecord { repoint: 7, ..record }, [b"\x03\0\x07\0\0\0\0\0\0\0", &golden[2..]].concat());
+        assert_eq!(*record.encode(), *golden);
+        assert_eq!(FilterRecord::decode(&golden), Ok(record));
     }
 
     #[test]
@@ -170,7 +183,7 @@ mod tests {
         *bytes.last_mut().unwrap() = 1;
         assert_eq!(FilterRecord::decode(&bytes), Err(FilterRecordError::Expression));
         assert_eq!(FilterRecord::decode(&[1, 0]), Err(FilterRecordError::Version(1)));
-        assert_eq!(FilterRecord::decode(&[3, 0]), Err(FilterRecordError::Version(3)));
+        assert_eq!(FilterRecord::decode(&[4, 0]), Err(FilterRecordError::Version(4)));
     }
 
     #[test]

@@ -160,6 +160,10 @@ impl PartitionLeader {
                 machine.on(SubscriptionEvent::Advanced, inputs, actions);
             });
         }
+        let draining = subscriptions.iter().filter(|subscription| subscription.lock().machine.drains_sink());
+        self.take_subscriptions(
+            &draining.map(|subscription| (subscription.account, subscription.id)).collect(),
+        );
         Ok(())
     }
 

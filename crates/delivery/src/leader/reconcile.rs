@@ -160,8 +160,11 @@ impl PartitionLeader {
         config: &fanfare_model::Subscription,
         view: &AccountView,
     ) {
-        let sink = view.sinks.get(&config.sink).map(|sink| self.context.delivery.sinks.get(sink));
         let mut locked = subscription.lock();
+        // The fan-out runs in this task, so it has handed over everything below its offset.
+        let oldest = locked.machine.low_water().unwrap_or_else(|| self.context.fan_out_offset());
+        let (sink, sink_end) = locked.attached_filters.sink_at(oldest, config, view);
+        let sink = view.sinks.get(&sink).map(|sink| self.context.delivery.sinks.get(sink));
         let same_sink = match (&locked.sink, &sink) {
             (Some(old), Some(new)) => Arc::ptr_eq(&old.breaker, &new.breaker),
             (None, None) => true,
@@ -184,6 +187,7 @@ impl PartitionLeader {
         let paused = config.paused || self.context.delivery.options.paused;
         self.context.update_locked(subscription, &mut locked, |machine, inputs, actions| {
             machine.on(SubscriptionEvent::PauseChanged { paused }, inputs, actions);
+            machine.on(SubscriptionEvent::SinkEnds(sink_end), inputs, actions);
             if !same_sink {
                 machine.on(SubscriptionEvent::SinkChanged, inputs, actions);
             }

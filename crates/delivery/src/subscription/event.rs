@@ -55,6 +55,8 @@ pub(crate) enum SubscriptionEvent {
     },
     /// The sink is another one, or is configured anew.
     SinkChanged,
+    /// The present sink takes the events below this offset; none is all.
+    SinkEnds(Option<Offset>),
     /// Retention wants everything below the offset settled: unsettled events become dead letters.
     ExpireBelow(Offset),
     /// The subscription is deleted: nothing starts any more.
@@ -85,6 +87,7 @@ impl SubscriptionEvent {
             | Self::MemoryFreed
             | Self::PauseChanged { .. }
             | Self::SinkChanged
+            | Self::SinkEnds(_)
             | Self::ExpireBelow(_)
             | Self::Detached
             | Self::Advanced

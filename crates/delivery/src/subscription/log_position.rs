@@ -21,6 +21,8 @@ pub(super) struct LogPosition {
     read_retry_at_ms: u64,
     /// The last read ended early: what is in memory is settled before the next one.
     pub(super) lacks_memory: bool,
+    /// Events from here on are for another sink, and stay in the log until all before them are settled.
+    pub(super) sink_end: Option<Offset>,
 }
 
 enum CatchUp {
@@ -70,6 +72,7 @@ impl LogPosition {
             restored: record.is_some(),
             read_retry_at_ms: 0,
             lacks_memory: false,
+            sink_end: None,
         }
     }
 
@@ -81,6 +84,10 @@ impl LogPosition {
     pub(super) fn takes(&self, offset: Offset) -> bool {
         self.is_counted_by_fan_out(offset)
             && matches!(self.catch_up, CatchUp::Live { from } if offset >= from)
+    }
+
+    pub(super) fn is_for_later_sink(&self, offset: Offset) -> bool {
+        self.sink_end.is_some_and(|end| offset >= end)
     }
 
     pub(super) fn counts_itself(&self, offset: Offset) -> bool {

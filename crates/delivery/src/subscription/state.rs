@@ -190,6 +190,10 @@ impl SubscriptionState {
                 self.parked_keys.make_all_due(inputs.now_ms);
                 actions.run_worker |= !self.is_done();
             }
+            SubscriptionEvent::SinkEnds(end) => {
+                self.position.sink_end = end;
+                actions.run_worker |= self.is_lagging();
+            }
             SubscriptionEvent::ExpireBelow(below) => {
                 self.expire_below = self.expire_below.max(below);
                 actions.run_worker = true;
@@ -219,6 +223,11 @@ impl SubscriptionState {
     /// Requests may go out; the sink and the leader's lease have their own say.
     pub(crate) fn is_active(&self) -> bool {
         self.mode == Mode::Active
+    }
+
+    /// Another sink waits for the present one.
+    pub(crate) fn drains_sink(&self) -> bool {
+        self.position.sink_end.is_some()
     }
 
     pub(crate) fn last_failure(&self) -> &str {
@@ -289,7 +298,9 @@ impl SubscriptionState {
 
     fn on_matched_without_memory(&mut self, offset: Offset, summary: EventSummary) {
         self.counters.add_matched(1);
-        if self.parked_keys.update(summary.key, |parked| parked.pending += 1).is_none() {
+        if self.position.is_for_later_sink(offset)
+            || self.parked_keys.update(summary.key, |parked| parked.pending += 1).is_none()
+        {
             self.position.lag_from(offset, summary.append_time);
             self.position.lacks_memory = true;
         }
@@ -298,6 +309,9 @@ impl SubscriptionState {
     /// Takes the event into the window or, if its key is parked, counts the event there; returns it if there is no
     /// room.
     fn offer(&mut self, event: BufferedEvent, inputs: &Inputs<'_>) -> Result<(), BufferedEvent> {
+        if self.position.is_for_later_sink(event.offset) {
+            return Err(event);
+        }
         if self.parked_keys.update(event.key, |parked| parked.pending += 1).is_some() {
             return Ok(());
         }

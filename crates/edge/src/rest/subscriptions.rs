@@ -52,7 +52,13 @@ pub(super) async fn create(call: &Call) -> Result<RestAnswer, RestError> {
     call.control.sink(call.tenant, &sink_id).map_err(|error| sinks::refusal(error).of_parameter())?;
     selectors.iter().try_for_each(|selector| check_type(call, &selector.event_type))?;
     let includes_subaccounts = call.parameters.parsed(SUBACCOUNTS)?.unwrap_or(false);
-    let settings = SubscriptionSettings { description, sink_id, selectors, includes_subaccounts };
+    let settings = SubscriptionSettings {
+        description,
+        sink_id,
+        selectors,
+        includes_subaccounts,
+        drains_old_sink: false,
+    };
     let created = call.control.create_subscription(call.tenant, settings, StartAt::Next).await;
     let created = created.map_err(|error| of_types(error).of_wrong_request(NOT_CREATED))?;
     Ok(RestAnswer::created(&document(call, &created.subscription)))

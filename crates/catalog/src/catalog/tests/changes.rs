@@ -36,7 +36,13 @@ fn subscription(sink: SinkId, types: &[(&str, Option<u32>)]) -> NewSubscription 
     let types = types
         .iter()
         .map(|(name, version)| SubscribedType { event_type: (*name).to_owned(), schema_version: *version });
-    NewSubscription { description: String::new(), sink, types: types.collect(), includes_subaccounts: false }
+    NewSubscription {
+        description: String::new(),
+        sink,
+        types: types.collect(),
+        includes_subaccounts: false,
+        drains_old_sink: false,
+    }
 }
 
 #[tokio::test]

@@ -42,6 +42,7 @@ fn change() -> impl Strategy<Value = Change> {
                 sink: sink_id,
                 types,
                 includes_subaccounts: false,
+                drains_old_sink: false,
             };
             let created = CreatedSubscription { id, spec: spec.clone(), start: StartAt::Time(Timestamp(9)) };
             let (description, document) = (String::new(), "{}".to_owned());

@@ -101,6 +101,7 @@ fn subscription() -> Subscription {
         created: Timestamp(0),
         updated: Timestamp(0),
         revision: 1,
+        earlier_sinks: Vec::new(),
     }
 }
 

@@ -63,7 +63,10 @@ impl v1::subscription_service_server::SubscriptionService for ControlServices {
         let (tenant, request) = open(request)?;
         let mask = UpdateMask::read(request.update_mask, &FIELDS)?;
         let given = required("subscription", request.subscription)?;
-        let change = |stored: &Subscription| settings(merged(&mask, stored_message(stored), given.clone()));
+        let change = |stored: &Subscription| SubscriptionSettings {
+            drains_old_sink: request.drain_old_sink,
+            ..settings(merged(&mask, stored_message(stored), given.clone()))
+        };
         let updated = self.control.update_subscription(tenant, &given.id, &given.etag, change).await;
         let subscription = Some(to_message(&updated.map_err(Problem::from)?));
         Ok(Response::new(v1::UpdateSubscriptionResponse { subscription }))
@@ -161,6 +164,7 @@ fn settings(subscription: v1::Subscription) -> SubscriptionSettings {
         sink_id: subscription.sink_id,
         includes_subaccounts: subscription.receive_events_from_subaccounts,
         selectors: subscription.selectors.into_iter().map(selector).collect(),
+        drains_old_sink: false,
     }
 }
 

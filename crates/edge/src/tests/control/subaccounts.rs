@@ -71,7 +71,7 @@ async fn a_subaccount_cannot_subscribe_to_its_family() {
     assert_eq!(field(&refused), "subscription.receive_events_from_subaccounts");
     let own = v1::Subscription { receive_events_from_subaccounts: false, ..wanted.clone() };
     let subscription = Some(v1::Subscription { id: child.subscription(own).await.unwrap().id, ..wanted });
-    let update = v1::UpdateSubscriptionRequest { subscription, update_mask: None };
+    let update = v1::UpdateSubscriptionRequest { subscription, update_mask: None, drain_old_sink: false };
     let refused = answer(child.subscriptions.update_subscription(update)).await.unwrap_err();
     assert_eq!(field(&refused), "subscription.receive_events_from_subaccounts");
 }

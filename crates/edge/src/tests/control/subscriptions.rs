@@ -209,7 +209,11 @@ async fn an_update_replaces_types_and_sink() {
         (caller.sink(webhook(&first)).await.unwrap().id, caller.sink(webhook(&second)).await.unwrap().id);
     let created = create(&caller, wanted(&from, &["paid"]), None).await.unwrap();
     let change = Subscription { id: created.id.clone(), etag: created.etag, ..wanted(&to, &["sent"]) };
-    let update = |change| UpdateSubscriptionRequest { subscription: Some(change), update_mask: None };
+    let update = |change| UpdateSubscriptionRequest {
+        subscription: Some(change),
+        update_mask: None,
+        drain_old_sink: false,
+    };
     let mut client = caller.subscriptions.clone();
     let updated =
         answer(client.update_subscription(update(change.clone()))).await.unwrap().subscription.unwrap();
@@ -282,7 +286,8 @@ async fn a_version_that_is_left_out_is_the_latest_and_stays_it() {
     answer(schemas.create_schema_version(add())).await.unwrap();
     let mut client = caller.subscriptions.clone();
     let change = Subscription { id: created.id, description: "d".to_owned(), ..Subscription::default() };
-    let request = UpdateSubscriptionRequest { subscription: Some(change), update_mask: None };
+    let request =
+        UpdateSubscriptionRequest { subscription: Some(change), update_mask: None, drain_old_sink: false };
     let described = answer(client.update_subscription(request)).await.unwrap().subscription.unwrap();
     assert_eq!(versions(&described), pinned, "a later version changes nothing");
 
@@ -307,6 +312,7 @@ async fn numbers_that_would_miss_a_partition_are_refused() {
             sink,
             types,
             includes_subaccounts: false,
+            drains_old_sink: false,
         };
         let created = node.catalog.create_subscription(caller.tenant, new, fanfare_model::StartAt::Next);
         let id = created.await.unwrap().id.to_string();
