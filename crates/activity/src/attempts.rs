@@ -50,7 +50,7 @@ pub struct AttemptRecord {
     pub event: AttemptedEvent,
     pub outcome: AttemptOutcome,
     pub duration_us: u64,
-    /// HTTP status of a failure; 0 if there was none.
+    /// HTTP status of the answer; 0 if there was none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub status: u16,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -138,14 +138,17 @@ impl AttemptRecord {
             },
             outcome: match outcome {
                 Outcome::Withheld => return None,
-                Outcome::Delivered => AttemptOutcome::Delivered,
+                Outcome::Delivered { .. } => AttemptOutcome::Delivered,
                 Outcome::Retry { .. } => AttemptOutcome::Retry,
                 Outcome::Throttled { .. } => AttemptOutcome::Throttled,
                 Outcome::Rejected { .. } => AttemptOutcome::Rejected,
                 Outcome::SinkDown { .. } => AttemptOutcome::SinkDown,
             },
             duration_us: u64::try_from(request.duration.as_micros()).unwrap_or(u64::MAX),
-            status: failure.map_or(0, |why| why.status),
+            status: match outcome {
+                Outcome::Delivered { status } => *status,
+                _ => failure.map_or(0, |why| why.status),
+            },
             failure: failure.map(ToString::to_string).unwrap_or_default(),
             answer: failure.and_then(|why| why.answer.as_deref()).unwrap_or_default().to_owned(),
             omitted,
@@ -175,7 +178,7 @@ impl AttemptBuffer {
             let is_kept = match outcome {
                 Outcome::Withheld => continue,
                 // Half of the budget and of the buffer is left to failures.
-                Outcome::Delivered => {
+                Outcome::Delivered { .. } => {
                     sample.deliveries = sample.deliveries.saturating_add(1);
                     sample.deliveries <= DELIVERIES_PER_SECOND
                         && *ahead < burst / 2
@@ -259,17 +262,17 @@ pub(crate) mod tests {
     fn failures_are_all_kept_and_deliveries_above_ten_a_second_are_counted() {
         let buffer = &mut AttemptBuffer::new(AttemptBudget { bytes: 1 << 30, period_ms: 1000 });
         assert_eq!(kept(buffer, 1, 0, failed()), [0; 100]);
-        assert_eq!(kept(buffer, 1, 0, Outcome::Delivered), [0; 10]);
-        assert!(kept(buffer, 1, 999, Outcome::Delivered).is_empty());
+        assert_eq!(kept(buffer, 1, 0, Outcome::OK), [0; 10]);
+        assert!(kept(buffer, 1, 999, Outcome::OK).is_empty());
         assert!(kept(buffer, 1, 999, Outcome::Withheld).is_empty());
-        assert_eq!(kept(buffer, 1, 1000, Outcome::Delivered)[..2], [190, 0]);
+        assert_eq!(kept(buffer, 1, 1000, Outcome::OK)[..2], [190, 0]);
     }
 
     #[test]
     fn a_budget_leaves_room_for_failures_and_for_others_and_comes_back() {
         let buffer =
             &mut AttemptBuffer::new(AttemptBudget { bytes: 1200 * BURST_DIVISOR, period_ms: 64_000 });
-        assert_eq!(kept(buffer, 1, 0, Outcome::Delivered).len(), 3);
+        assert_eq!(kept(buffer, 1, 0, Outcome::OK).len(), 3);
         assert_eq!(kept(buffer, 1, 0, failed()), [97, 0]);
         assert!(kept(buffer, 1, 0, failed()).is_empty());
         assert_eq!(kept(buffer, 2, 0, failed()).len(), 5);

@@ -48,7 +48,7 @@ impl AttemptMetrics {
         for (append_time, outcome) in outcomes {
             let count = match outcome {
                 Outcome::Withheld => continue,
-                Outcome::Delivered => {
+                Outcome::Delivered { .. } => {
                     self.latencies.record(Duration::from_millis(now.millis_since(append_time)));
                     &self.delivered
                 }

@@ -86,7 +86,7 @@ pub(crate) struct History {
 /// Judges one outcome.
 pub(crate) fn judge(history: &History, outcome: &Outcome, policy: &RetryPolicy) -> Verdict {
     match outcome {
-        Outcome::Delivered => Verdict::Deliver,
+        Outcome::Delivered { .. } => Verdict::Deliver,
         Outcome::Withheld => Verdict::Withhold,
         Outcome::Throttled { after, .. } => Verdict::Throttle { after: *after },
         Outcome::Rejected { .. } if is_confirmed(history, policy) => Verdict::Reject,

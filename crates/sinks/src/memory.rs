@@ -153,17 +153,17 @@ impl MemorySink {
             .iter()
             .map(|event| {
                 let failure = script.by_key.get(&event.key).cloned().or_else(|| script.next.pop_front());
-                failure.unwrap_or(Outcome::Delivered)
+                failure.unwrap_or(Outcome::OK)
             })
             .collect();
-        let failure = outcomes.iter().find(|outcome| **outcome != Outcome::Delivered);
+        let failure = outcomes.iter().find(|outcome| **outcome != Outcome::OK);
         if script.abilities.atomic_batch
             && let Some(failure) = failure.cloned()
         {
             outcomes.fill(failure);
         }
         let delivered = events.into_iter().zip(&outcomes);
-        let delivered = delivered.filter(|(_, outcome)| **outcome == Outcome::Delivered);
+        let delivered = delivered.filter(|(_, outcome)| **outcome == Outcome::OK);
         // A receiver has bytes of its own: those of the event are given back to the node.
         let received =
             delivered.map(|(event, _)| Delivery { bytes: Bytes::copy_from_slice(&event.bytes), ..event });
@@ -233,9 +233,9 @@ mod tests {
         sink.fail_key(KeyHash(2), retry());
         let events = [1, 1, 2, 3].map(|key| Delivery { key: KeyHash(key), ..delivery(key) });
         let outcomes = sink.attempt(events.to_vec(), &always).await;
-        assert_eq!(outcomes, [retry(), Outcome::Delivered, retry(), Outcome::Delivered]);
+        assert_eq!(outcomes, [retry(), Outcome::OK, retry(), Outcome::OK]);
         sink.heal_key(KeyHash(2));
-        assert_eq!(sink.attempt(vec![events[2].clone()], &always).await, [Outcome::Delivered]);
+        assert_eq!(sink.attempt(vec![events[2].clone()], &always).await, [Outcome::OK]);
         let keys: Vec<_> =
             sink.delivered_when(|all| all.len() == 3).await.iter().map(|event| event.key.0).collect();
         assert_eq!(keys, [1, 3, 2]);
@@ -253,7 +253,7 @@ mod tests {
         assert!((&mut hung).now_or_never().is_none());
         assert_eq!(sink.attempts(), AttemptCounts { started: 1, running: 1, running_max: 1 });
         sink.up();
-        assert_eq!(hung.await, [Outcome::Delivered]);
+        assert_eq!(hung.await, [Outcome::OK]);
         sink.hang();
         let mut aborted = sink.attempt(vec![delivery(2)], &always);
         assert!((&mut aborted).now_or_never().is_none());

@@ -44,36 +44,29 @@ pub struct Delivery {
 /// The result of one attempt for one event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    Delivered,
+    /// `status` is that of HTTP.
+    Delivered { status: u16 },
     /// Nothing was sent, because nothing might be by then.
     Withheld,
     /// A later attempt may succeed; `after` is the delay that the receiver asked for.
-    Retry {
-        after: Option<Duration>,
-        why: Failure,
-    },
+    Retry { after: Option<Duration>, why: Failure },
     /// The receiver asks for a slower pace; `after` is the delay that it asked for. Nobody is at fault.
-    Throttled {
-        after: Option<Duration>,
-        why: Failure,
-    },
+    Throttled { after: Option<Duration>, why: Failure },
     /// The receiver will never take this event.
-    Rejected {
-        why: Failure,
-    },
+    Rejected { why: Failure },
     /// Nothing can be delivered at all: connection failed, credentials refused, destination gone.
-    SinkDown {
-        after: Option<Duration>,
-        why: Failure,
-    },
+    SinkDown { after: Option<Duration>, why: Failure },
 }
 
 impl Outcome {
+    /// Delivered, with the usual status.
+    pub const OK: Self = Self::Delivered { status: 200 };
+
     /// None if the event was delivered, or not sent.
     #[must_use]
     pub fn failure(&self) -> Option<&Failure> {
         match self {
-            Self::Delivered | Self::Withheld => None,
+            Self::Delivered { .. } | Self::Withheld => None,
             Self::Retry { why, .. }
             | Self::Throttled { why, .. }
             | Self::Rejected { why }

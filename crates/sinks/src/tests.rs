@@ -76,7 +76,7 @@ async fn an_event_that_cannot_be_sent_fails_alone() {
         let receiver = Receiver::start(kind.taken).await;
         let outcomes = kind.send(&receiver, &[delivery(1), unfit.clone(), delivery(2)]).await;
         assert!(
-            matches!(outcomes[..], [Outcome::Delivered, Outcome::Rejected { .. }, Outcome::Delivered]),
+            matches!(outcomes[..], [Outcome::OK, Outcome::Rejected { .. }, Outcome::OK]),
             "{}",
             kind.name
         );
@@ -94,7 +94,7 @@ async fn the_largest_event_arrives_or_is_rejected_without_a_request() {
             kind.send(&receiver, &[EventBuilder::new("large", "/", "t").data_text(&data).delivery()]).await;
         let seen = (&outcomes[0], kind.ledger(&receiver).len());
         assert!(
-            matches!(seen, (Outcome::Delivered, 1) | (Outcome::Rejected { .. }, 0)),
+            matches!(seen, (Outcome::Delivered { .. }, 1) | (Outcome::Rejected { .. }, 0)),
             "{}: {seen:?}",
             kind.name
         );

@@ -86,7 +86,7 @@ impl TwilioSegment {
                 Ok(call) => {
                     size_bytes += call.len() + 1;
                     calls.push(call);
-                    outcomes.push(Outcome::Delivered);
+                    outcomes.push(Outcome::OK);
                 }
                 Err(why) => outcomes.push(Outcome::Rejected { why }),
             }
@@ -112,10 +112,10 @@ impl Sink for TwilioSegment {
     fn attempt<'a>(&'a self, events: Vec<Delivery>, may_send: &'a MaySend<'a>) -> AttemptFuture<'a> {
         Box::pin(async move {
             let (body, mut outcomes) = self.encode(&events);
-            if outcomes.contains(&Outcome::Delivered) {
+            if outcomes.contains(&Outcome::OK) {
                 let request = |_| self.template.clone().map(|()| Full::new(body.clone()));
                 let answered = self.client.send(request, may_send).await;
-                let sent = outcomes.iter_mut().filter(|outcome| **outcome == Outcome::Delivered);
+                let sent = outcomes.iter_mut().filter(|outcome| **outcome == Outcome::OK);
                 sent.for_each(|outcome| outcome.clone_from(&answered));
             }
             outcomes

@@ -81,7 +81,7 @@ impl Bench {
     }
 
     fn deliver(&mut self, key: KeyHash) {
-        assert_eq!(self.judge(&self.history(key), &Outcome::Delivered), Verdict::Deliver);
+        assert_eq!(self.judge(&self.history(key), &Outcome::OK), Verdict::Deliver);
     }
 }
 

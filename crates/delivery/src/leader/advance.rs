@@ -228,8 +228,7 @@ mod tests {
         let [Action::StartAttempt { items, .. }] = <[Action; 1]>::try_from(actions).unwrap() else {
             panic!("an attempt starts")
         };
-        let results =
-            items.into_iter().map(|item| AttemptResult { item, outcome: Answer::Delivered }).collect();
+        let results = items.into_iter().map(|item| AttemptResult { item, outcome: Answer::OK }).collect();
         on(subscription, SubscriptionEvent::AttemptFinished { results, atomic: false });
     }
 

@@ -173,7 +173,7 @@ impl LetterSender<'_> {
         let Attempted { outcome, ticket } = attempted;
         let source = KeySource { subscription: self.redrive.start.subscription, key: stored.key };
         let why = match &outcome {
-            Outcome::Delivered => {
+            Outcome::Delivered { .. } => {
                 open.breaker.lock().record(&Verdict::Deliver, source, self.context.now_ms());
                 return LetterFate::Delivered;
             }

@@ -74,7 +74,9 @@ impl SubscriptionState {
             let key = item.event.key;
             let before = earlier.iter().rev().find(|(other, _)| *other == key).map(|(_, why)| *why);
             // At most one event of a key is given up or fails at a time.
-            if before == Some(Earlier::Failed) || before.is_some() && outcome != Outcome::Delivered {
+            if before == Some(Earlier::Failed)
+                || before.is_some() && !matches!(outcome, Outcome::Delivered { .. })
+            {
                 stepping_back.push(item);
                 continue;
             }
@@ -109,7 +111,7 @@ impl SubscriptionState {
         let was_down = inputs.breaker.is_down();
         inputs.breaker.record(&verdict, history.source, inputs.now_ms);
         match outcome {
-            Outcome::Delivered => self.failures.last_failure.clear(),
+            Outcome::Delivered { .. } => self.failures.last_failure.clear(),
             Outcome::Withheld => {}
             Outcome::Rejected { why }
             | Outcome::Retry { why, .. }

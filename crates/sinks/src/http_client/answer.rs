@@ -96,7 +96,7 @@ async fn read_to_end(body: &mut Incoming, excerpt: &mut Vec<u8>) -> BodyEnd {
 /// given up for them. A redirect is a wrong destination.
 fn outcome(status: StatusCode, after: Option<Duration>, excerpt: &[u8]) -> Outcome {
     if status.is_success() {
-        return Outcome::Delivered;
+        return Outcome::Delivered { status: status.as_u16() };
     }
     let class = match status {
         StatusCode::GONE => Failure::GONE,
@@ -139,7 +139,7 @@ fn dial_failure(error: &DialError) -> Failure {
     match error {
         DialError::Forbidden => Failure::new(Failure::ADDRESS_FORBIDDEN, &error.to_string()),
         DialError::Resolve(_) => Failure::new(Failure::DNS, "the destination's name does not resolve"),
-        DialError::Connect(cause) => Failure::new(Failure::CONNECT, &format!("connect: {}", cause.kind())),
+        DialError::Connect(cause) => Failure::new(Failure::CONNECT, &cause.kind().to_string()),
         DialError::Proxy(cause) => Failure::new(Failure::PROXY, &cause.to_string()),
         DialError::Timeout(_) => Failure::new(Failure::CONNECT, &error.to_string()),
         DialError::Tls(cause) => {
@@ -156,7 +156,7 @@ mod tests {
     fn kind(status: u16) -> &'static str {
         match outcome(StatusCode::from_u16(status).unwrap(), None, b"") {
             Outcome::Withheld => "withheld",
-            Outcome::Delivered => "delivered",
+            Outcome::Delivered { .. } => "delivered",
             Outcome::Retry { .. } => "retry",
             Outcome::Throttled { .. } => "throttled",
             Outcome::Rejected { .. } => "rejected",

@@ -25,7 +25,7 @@ pub(super) fn by_record(output: &PutRecordsOutput, count: usize, text: AnswerTex
 }
 
 fn record_outcome(result: &PutRecordsResultEntry, text: AnswerText) -> Outcome {
-    let Some(code) = result.error_code() else { return Outcome::Delivered };
+    let Some(code) = result.error_code() else { return Outcome::OK };
     let message = said(code, result.error_message(), text);
     match code {
         "ProvisionedThroughputExceededException" => throttled(Failure::new(Failure::THROTTLED, &message)),

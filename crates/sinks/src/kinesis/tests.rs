@@ -93,7 +93,7 @@ fn why(outcome: &Outcome) -> &Failure {
 
 fn class(outcome: &Outcome) -> (&'static str, &'static str) {
     match outcome {
-        Outcome::Delivered => ("delivered", ""),
+        Outcome::Delivered { .. } => ("delivered", ""),
         Outcome::Withheld => ("withheld", ""),
         Outcome::Retry { why, .. } => ("retry", why.class),
         Outcome::Throttled { why, .. } => ("throttled", why.class),
@@ -139,7 +139,7 @@ async fn record_is_the_event_under_its_own_key() {
     let long_key = "é".repeat(257);
     let overlong = EventBuilder::new("b", "/orders", "t").text("subject", &long_key).delivery();
     let hash = format!("{:016x}", overlong.key.0);
-    assert_eq!(sink.attempt(vec![keyed, overlong], &always).await, [Outcome::Delivered, Outcome::Delivered]);
+    assert_eq!(sink.attempt(vec![keyed, overlong], &always).await, [Outcome::OK, Outcome::OK]);
     let records = records(&service.last_request());
     assert_eq!(records[0].0, "customer 7");
     assert_eq!((&records[0].1["id"], &records[0].1["data"]), (&json!("a"), &json!({})));
@@ -224,7 +224,7 @@ async fn endpoint_that_resolves_to_a_forbidden_address_is_not_dialled() {
     let outcomes = sink(&endpoint, &public_only).attempt(vec![delivery(1)], &always).await;
     assert_eq!(class(&outcomes[0]), ("down", Failure::ADDRESS_FORBIDDEN));
     assert_eq!(service.connections(), 0);
-    assert_eq!(sink(&endpoint, &dev()).attempt(vec![delivery(1)], &always).await, [Outcome::Delivered]);
+    assert_eq!(sink(&endpoint, &dev()).attempt(vec![delivery(1)], &always).await, [Outcome::OK]);
 }
 
 #[tokio::test]
@@ -264,7 +264,7 @@ async fn role_is_assumed_with_its_external_id() {
     };
     let sink = sink(&role, &dev());
     for _ in 0..2 {
-        assert_eq!(sink.attempt(vec![delivery(1)], &always).await, [Outcome::Delivered]);
+        assert_eq!(sink.attempt(vec![delivery(1)], &always).await, [Outcome::OK]);
     }
     let seen = service.requests();
     let request_body = String::from_utf8_lossy(&seen[0].body).into_owned();

@@ -35,6 +35,6 @@ async fn events_without_room_in_the_body_are_withheld() {
     let event = EventBuilder::new("1", "/shop", "paid").text("note", &"\"".repeat(15_000)).delivery();
     let outcomes =
         open(&format!("http://{}", receiver.address()), 30_000).attempt(vec![event; 20], &always).await;
-    assert_eq!(outcomes, [vec![Outcome::Delivered; 15], vec![Outcome::Withheld; 5]].concat());
+    assert_eq!(outcomes, [vec![Outcome::OK; 15], vec![Outcome::Withheld; 5]].concat());
     assert_eq!(events(&receiver.last_request()).len(), 15);
 }

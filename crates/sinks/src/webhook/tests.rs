@@ -105,7 +105,7 @@ async fn attempt_one(sink: &Webhook) -> Outcome {
 
 fn why(outcome: &Outcome) -> &Failure {
     match outcome {
-        Outcome::Delivered | Outcome::Withheld => panic!("nothing failed"),
+        Outcome::Delivered { .. } | Outcome::Withheld => panic!("nothing failed"),
         Outcome::Retry { why, .. }
         | Outcome::Throttled { why, .. }
         | Outcome::Rejected { why }
@@ -116,7 +116,7 @@ fn why(outcome: &Outcome) -> &Failure {
 #[tokio::test]
 async fn single_event_arrives_as_one_signed_object() {
     let receiver = Receiver::answering(202).await;
-    assert_eq!(attempt_one(&sink(&config(&receiver.url()))).await, Outcome::Delivered);
+    assert_eq!(attempt_one(&sink(&config(&receiver.url()))).await, Outcome::Delivered { status: 202 });
     let seen = receiver.last_request();
     assert_eq!((seen.method, seen.target.as_str()), (Method::POST, "/hook"));
     assert_eq!(seen.headers["host"], receiver.address().to_string());
@@ -137,7 +137,7 @@ async fn nothing_is_sent_that_may_not_be_by_the_time_there_is_a_connection() {
     let receiver = Receiver::answering(200).await;
     let sink = sink(&config(&receiver.url()));
     assert_eq!(sink.attempt(vec![fixture::delivery(1)], &|| false).await, [Outcome::Withheld]);
-    assert_eq!(attempt_one(&sink).await, Outcome::Delivered);
+    assert_eq!(attempt_one(&sink).await, Outcome::OK);
     // The connection that was kept.
     assert_eq!(sink.attempt(vec![fixture::delivery(1)], &|| false).await, [Outcome::Withheld]);
     assert_eq!(receiver.requests().len(), 1);
@@ -151,7 +151,7 @@ async fn a_rotated_secret_signs_beside_the_new_one_until_it_expires() {
     for (expires, signatures) in [(now + 60_000, 2), (now - 60_000, 1)] {
         let previous = PreviousSecret { secret: Secret::new(OLD.to_owned()), expires: Timestamp(expires) };
         let config = WebhookConfig { previous_secret: Some(previous), ..config(&receiver.url()) };
-        assert_eq!(attempt_one(&sink(&config)).await, Outcome::Delivered);
+        assert_eq!(attempt_one(&sink(&config)).await, Outcome::OK);
         let seen = receiver.last_request();
         let signature = seen.headers["webhook-signature"].to_str().unwrap();
         assert_eq!(signature.split(' ').count(), signatures, "{signature}");
@@ -169,7 +169,7 @@ async fn signature_time_is_that_of_the_environment() {
     let started_seconds = clock.unix_ms() / 1_000;
     let connector = Connector::without_roots(policy.clone(), fixture::budget());
     let sink = Webhook::new(&config(&receiver.url()), &policy, clock.clone(), |_, _| connector).unwrap();
-    assert_eq!(attempt_one(&sink).await, Outcome::Delivered);
+    assert_eq!(attempt_one(&sink).await, Outcome::OK);
     let timestamp = receiver.last_request().headers["webhook-timestamp"].to_str().unwrap().to_owned();
     let timestamp: u64 = timestamp.parse().unwrap();
     assert!((started_seconds..=clock.unix_ms() / 1_000).contains(&timestamp), "{timestamp}");
@@ -190,7 +190,7 @@ async fn batch_arrives_as_one_signed_array_in_order() {
     let events = vec![unencodable, fixture::delivery(1), fixture::delivery(2)];
     let outcomes = sink.attempt(events, &always).await;
     assert_eq!(why(&outcomes[0]).class, Failure::ENCODING);
-    assert_eq!(outcomes[1..], [Outcome::Delivered, Outcome::Delivered]);
+    assert_eq!(outcomes[1..], [Outcome::OK, Outcome::OK]);
     let seen = receiver.last_request();
     assert_eq!(seen.method, Method::PUT);
     assert_eq!(seen.headers["content-type"], "application/cloudevents-batch+json");
@@ -198,7 +198,7 @@ async fn batch_arrives_as_one_signed_array_in_order() {
     assert_eq!(events.iter().map(|event| &event["id"]).collect::<Vec<_>>(), ["evt-1", "evt-2"]);
     standardwebhooks::Webhook::new(SECRET).unwrap().verify(&seen.body, &seen.headers).unwrap();
 
-    assert_eq!(sink.attempt(vec![fixture::delivery(3)], &always).await, [Outcome::Delivered]);
+    assert_eq!(sink.attempt(vec![fixture::delivery(3)], &always).await, [Outcome::OK]);
     assert!(receiver.last_request().body.starts_with(b"[{"), "a batch of one is still an array");
 }
 
@@ -221,7 +221,7 @@ async fn sink_with_a_twilio_token_sends_requests_like_twilio() {
     let url = format!("http://us%40er:p%3Aw@{}/hook?a=1", receiver.address());
     let token = "0123456789abcdef0123456789abcdef";
     let config = WebhookConfig { twilio_auth_token: Some(Secret::new(token.to_owned())), ..config(&url) };
-    assert_eq!(attempt_one(&sink(&config)).await, Outcome::Delivered);
+    assert_eq!(attempt_one(&sink(&config)).await, Outcome::OK);
     let seen = receiver.last_request();
     assert_eq!(seen.headers["content-type"], "application/json");
     assert_eq!(seen.headers["authorization"], "Basic dXNAZXI6cDp3");
@@ -247,7 +247,7 @@ async fn a_webhook_is_signed_with_the_next_auth_token_once_its_time_has_come() {
             next_auth_token: Some(next),
             ..config(&receiver.url())
         };
-        assert_eq!(attempt_one(&sink(&config)).await, Outcome::Delivered);
+        assert_eq!(attempt_one(&sink(&config)).await, Outcome::OK);
         let seen = receiver.last_request();
         let requested = format!("http://{}{}", receiver.address(), seen.target);
         let signature = signature::TwilioSigner::new(signing).unwrap().sign(&requested);
@@ -255,7 +255,7 @@ async fn a_webhook_is_signed_with_the_next_auth_token_once_its_time_has_come() {
     }
     // An account without a signing key has the requests that Twilio's receivers read, and no signature.
     let config = WebhookConfig { signs_as_account: true, ..config(&receiver.url()) };
-    assert_eq!(attempt_one(&sink(&config)).await, Outcome::Delivered);
+    assert_eq!(attempt_one(&sink(&config)).await, Outcome::OK);
     let seen = receiver.last_request();
     assert_eq!(seen.headers["content-type"], "application/json");
     assert!(!seen.headers.contains_key("x-twilio-signature"));
@@ -324,7 +324,7 @@ async fn connection_is_reused_only_after_the_end_of_the_answer() {
     let receiver = Receiver::answering(200).await;
     let sink = sink(&config(&receiver.url()));
     for _ in 0..20 {
-        assert_eq!(attempt_one(&sink).await, Outcome::Delivered);
+        assert_eq!(attempt_one(&sink).await, Outcome::OK);
     }
     let connections = receiver.connections();
     assert!(connections <= 2, "{connections} connections for 20 requests one after another");
@@ -337,7 +337,7 @@ async fn connection_is_reused_only_after_the_end_of_the_answer() {
     .await;
     let sink = sink_under(&config(&endless.url()), dev());
     for requests in 1..=3 {
-        assert_eq!(attempt_one(&sink).await, Outcome::Delivered, "the head already said so");
+        assert_eq!(attempt_one(&sink).await, Outcome::OK, "the head already said so");
         assert_eq!(endless.connections(), requests);
     }
 }
@@ -352,7 +352,7 @@ async fn endless_body_does_not_delay_the_outcome() {
     .await;
     let sink = sink(&WebhookConfig { timeout_ms: 30_000, ..config(&receiver.url()) });
     let started = Instant::now();
-    assert_eq!(attempt_one(&sink).await, Outcome::Delivered);
+    assert_eq!(attempt_one(&sink).await, Outcome::OK);
     assert!(started.elapsed() < Duration::from_secs(10), "took {:?}", started.elapsed());
 }
 
@@ -362,7 +362,7 @@ async fn idle_connection_is_closed_after_its_idle_time() {
     let mut sink = sink(&config(&format!("http://{address}/")));
     sink.client.set_idle_max(Duration::from_millis(50));
     for connections in 1..=2 {
-        assert_eq!(attempt_one(&sink).await, Outcome::Delivered);
+        assert_eq!(attempt_one(&sink).await, Outcome::OK);
         let mut ended = serving.ended.clone();
         tokio::time::timeout(Duration::from_secs(5), ended.wait_for(|ended| *ended == connections))
             .await
@@ -381,7 +381,7 @@ async fn request_returned_by_a_closed_connection_goes_out_on_another() {
     .await;
     let sink = sink(&config(&receiver.url()));
     for _ in 0..5 {
-        assert_eq!(attempt_one(&sink).await, Outcome::Delivered);
+        assert_eq!(attempt_one(&sink).await, Outcome::OK);
     }
     assert_eq!(receiver.requests().len(), 5);
 }
@@ -455,7 +455,7 @@ async fn sink_is_down_without_a_connection() {
     let refused = attempt_one(&sink(&config(&format!("http://{address}/")))).await;
     assert!(matches!(refused, Outcome::SinkDown { .. }));
     assert_eq!(why(&refused).class, Failure::CONNECT);
-    assert_eq!(why(&refused).message, "connect: connection refused");
+    assert_eq!(why(&refused).message, "connection refused");
 
     let unresolved = attempt_one(&sink(&config("http://no-such-host.invalid:8080/"))).await;
     assert!(matches!(unresolved, Outcome::SinkDown { .. }));
@@ -472,7 +472,7 @@ async fn name_that_resolves_to_a_forbidden_address_is_not_dialled() {
     assert_eq!(why(&outcome).class, Failure::ADDRESS_FORBIDDEN);
     assert!(!why(&outcome).message.contains("127.0.0.1"));
     assert_eq!(receiver.connections(), 0);
-    assert_eq!(attempt_one(&sink(&destination)).await, Outcome::Delivered);
+    assert_eq!(attempt_one(&sink(&destination)).await, Outcome::OK);
 }
 
 #[tokio::test]
@@ -570,7 +570,7 @@ async fn get_carries_the_event_in_a_signed_query_beside_the_owners_headers() {
     let headers = [("x-tenant".to_owned(), Secret::new("acme".to_owned()))].into();
     let config =
         WebhookConfig { method: WebhookMethod::Get, headers, ..config(&format!("{}?own=1", receiver.url())) };
-    assert_eq!(sink(&config).attempt(vec![fixture::delivery(7)], &always).await, [Outcome::Delivered]);
+    assert_eq!(sink(&config).attempt(vec![fixture::delivery(7)], &always).await, [Outcome::OK]);
     let seen = receiver.last_request();
     assert_eq!((&seen.method, seen.body.len()), (&Method::GET, 0));
     assert_eq!(seen.headers["x-tenant"], "acme");

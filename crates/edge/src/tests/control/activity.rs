@@ -97,6 +97,7 @@ async fn failures_are_kept_deliveries_are_sampled_and_each_event_has_a_status() 
         "bad 9 8 7 6 5 4 3 2 1 0"
     );
     assert_eq!((all[0].http_status, all[0].answer.as_str(), all[0].omitted), (401, "who?", 2));
+    assert_eq!(all[1].http_status, 200);
     for (request, expected) in [
         (v1::ListAttemptsRequest { event_id: "9".to_owned(), ..any() }, &all[1..2]),
         (v1::ListAttemptsRequest { outcomes: vec![v1::AttemptOutcome::Rejected.into()], ..any() }, &all[..1]),

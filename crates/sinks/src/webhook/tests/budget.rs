@@ -38,11 +38,11 @@ async fn request_over_the_budget_waits_and_delays_no_other_account() {
         tokio::task::yield_now().await;
     }
     let neighbour = sink_of(NEIGHBOUR, &budget, &receiver.url());
-    assert_eq!(attempt_one(&neighbour).await, Outcome::Delivered);
+    assert_eq!(attempt_one(&neighbour).await, Outcome::OK);
     assert!(!waiting.is_finished());
     drop(stream);
     assert_eq!(why(&attempt.await.unwrap()).class, Failure::CONNECTION_LOST);
-    assert_eq!(waiting.await.unwrap(), Outcome::Delivered);
+    assert_eq!(waiting.await.unwrap(), Outcome::OK);
 }
 
 #[tokio::test]

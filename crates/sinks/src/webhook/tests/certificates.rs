@@ -97,7 +97,7 @@ async fn receiver_is_always_verified_against_the_authorities_of_the_sink() {
         let receiver = receiver(&certificate, &TLS13, WebPkiClientVerifier::no_client_auth()).await;
         let outcome = attempt(trusting(trusted, &receiver)).await;
         let Some(problem) = problem else {
-            assert_eq!(outcome, Outcome::Delivered);
+            assert_eq!(outcome, Outcome::OK);
             let public = WebhookConfig { ca_certificates: None, ..trusting(trusted, &receiver) };
             assert_eq!(
                 why(&attempt(public).await).class,
@@ -123,7 +123,7 @@ async fn client_certificate_is_shown_and_its_refusal_is_an_outage_with_a_reason(
             client_certificate: certificate.map(Issued::for_sink),
             ..trusting(&authority, &receiver)
         };
-        assert_eq!(attempt(showing(Some(&authority.issue("sink", 2099)))).await, Outcome::Delivered);
+        assert_eq!(attempt(showing(Some(&authority.issue("sink", 2099)))).await, Outcome::OK);
         for (certificate, problem) in [
             (Some(other.issue("sink", 2099)), "does not trust the authority of the client certificate"),
             (None, if version.version == TLS13.version { "asks for a client certificate" } else { "" }),

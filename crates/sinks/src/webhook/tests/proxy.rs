@@ -15,7 +15,7 @@ async fn sink_connects_through_the_proxy_to_an_address_that_was_checked() {
     let named = config(&format!("http://localhost:{}/", receiver.address().port()));
     let sink = sink_under(&named, policy.clone());
     for _ in 0..2 {
-        assert_eq!(attempt_one(&sink).await, Outcome::Delivered);
+        assert_eq!(attempt_one(&sink).await, Outcome::OK);
     }
     assert_eq!((receiver.requests().len(), receiver.connections()), (2, 1));
     let head = proxy.heads()[0].clone();

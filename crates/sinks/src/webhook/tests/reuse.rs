@@ -35,10 +35,10 @@ async fn closing_after(
 async fn request_lost_on_a_reused_connection_is_repeated_once_on_a_new_one() {
     let (address, requests, _serving) = closing_after(&[1, 2, 0]).await;
     let sink = sink(&config(&format!("http://{address}/")));
-    assert_eq!(attempt_one(&sink).await, Outcome::Delivered);
-    assert_eq!(attempt_one(&sink).await, Outcome::Delivered, "lost, and taken by a new connection");
+    assert_eq!(attempt_one(&sink).await, Outcome::OK);
+    assert_eq!(attempt_one(&sink).await, Outcome::OK, "lost, and taken by a new connection");
     assert_eq!(*requests.borrow(), 3);
-    assert_eq!(attempt_one(&sink).await, Outcome::Delivered);
+    assert_eq!(attempt_one(&sink).await, Outcome::OK);
     // Lost twice: on the reused connection, and on the new one.
     let outcome = attempt_one(&sink).await;
     assert_eq!(why(&outcome).class, Failure::CONNECTION_LOST);

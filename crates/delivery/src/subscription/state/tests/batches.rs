@@ -70,7 +70,7 @@ pub(super) fn finish(
     let results: Vec<_> =
         items.into_iter().zip(outcomes).map(|(item, outcome)| AttemptResult { item, outcome }).collect();
     for AttemptResult { item, outcome } in &results {
-        if *outcome == Answer::Delivered {
+        if *outcome == Answer::OK {
             world.settled.insert(item.event.offset.0);
             world.delivered.push(item.event.offset.0);
             world.delivered_since_crash.insert(item.event.offset.0);
@@ -114,7 +114,7 @@ fn rejected_event_is_a_dead_letter_when_it_is_rejected_again_after_a_delivery_on
     assert!(dead_letters(&mut world).is_empty());
     let items = world.attempt(SINGLE);
     assert_eq!(offsets(&items), [2]);
-    finish(&mut world, items, [Answer::Delivered], false);
+    finish(&mut world, items, [Answer::OK], false);
     let items = rejected_again(&mut world);
     assert_eq!(offsets(&items), [0]);
     finish(&mut world, items, [rejected()], false);
@@ -131,7 +131,7 @@ fn event_that_must_not_be_sent_is_given_up_before_later_events_of_its_key_are_se
     let mut world = handed_over_with_invalid(&[1, 1, 2], 0);
     let items = world.attempt(BATCH);
     assert_eq!(offsets(&items), [2]);
-    finish(&mut world, items, [Answer::Delivered], false);
+    finish(&mut world, items, [Answer::OK], false);
     let requests = dead_letters(&mut world);
     assert_eq!(requests.len(), 1);
     assert_eq!((requests[0].reason, requests[0].detail.as_str()), (Reason::SchemaVersion, "not valid"));
@@ -196,7 +196,7 @@ fn only_the_event_at_fault_of_a_rejected_atomic_batch_becomes_a_dead_letter() {
         }
         sent.push(offsets(&items));
         let rejects = offsets(&items).contains(&at_fault);
-        let outcome = if rejects { rejected() } else { Answer::Delivered };
+        let outcome = if rejects { rejected() } else { Answer::OK };
         let outcomes = vec![outcome; items.len()];
         finish(&mut world, items, outcomes, true);
     }

@@ -42,7 +42,7 @@ fn event_over_quota_is_held_with_its_key_until_there_is_room() {
     finish(&mut world, items, [rejected()], false);
     let items = world.attempt(SINGLE);
     assert_eq!(items[0].event.offset, Offset(2), "only the key of the held event waits");
-    finish(&mut world, items, [Answer::Delivered], false);
+    finish(&mut world, items, [Answer::OK], false);
     let items = rejected_again(&mut world);
     finish(&mut world, items, [rejected()], false);
     refuse(&mut world, DeadLetterFailure::OverQuota);

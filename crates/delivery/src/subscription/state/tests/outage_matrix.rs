@@ -208,7 +208,7 @@ impl Run {
             self.receiver.accept(item.event.key.0, item.event.offset.0);
         }
         if !fails {
-            return (Answer::Delivered, ANSWER_MS);
+            return (Answer::OK, ANSWER_MS);
         }
         let why = |class| Failure::new(class, "outage");
         let answer = match fault {

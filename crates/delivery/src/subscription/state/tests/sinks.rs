@@ -148,7 +148,7 @@ fn withheld_batch_is_attempted_again_as_if_it_had_not_been() {
     for (round, events) in [1, 1, 3].into_iter().enumerate() {
         let items = world.attempt(abilities);
         assert_eq!(items.len(), events, "round {round}");
-        let outcome = if round == 1 { Answer::Delivered } else { Answer::Withheld };
+        let outcome = if round == 1 { Answer::OK } else { Answer::Withheld };
         batches::finish(&mut world, items, vec![outcome; events], true);
         assert_eq!(world.breaker.last_failed_probe(), None);
     }
@@ -161,7 +161,7 @@ fn partly_throttled_batch_keeps_its_deliveries_and_waits_with_the_rest() {
     let items = world.attempt(Abilities { batch_events_max: 4, atomic_batch: false, ..SINGLE });
     let why = Failure { class: "throttled", status: 0, message: String::new(), answer: None };
     let throttled = Answer::Throttled { after: None, why };
-    let outcomes = [Answer::Delivered, throttled.clone(), throttled, Answer::Delivered];
+    let outcomes = [Answer::OK, throttled.clone(), throttled, Answer::OK];
     batches::finish(&mut world, items, outcomes, false);
     assert_eq!(world.delivered, [0, 3]);
     assert_eq!(world.breaker.outage(), Some(Outage::Throttled));

@@ -216,12 +216,12 @@ impl World {
             Work::Attempt(item) => {
                 let offset = item.event.offset.0;
                 let outcome = match how {
-                    How::Well => Answer::Delivered,
+                    How::Well => Answer::OK,
                     How::Later => Answer::Retry { after: None, why },
                     How::Refused => Answer::Rejected { why },
                     How::Down => Answer::SinkDown { after: None, why },
                 };
-                if outcome == Answer::Delivered {
+                if outcome == Answer::OK {
                     self.delivered.push(offset);
                     self.delivered_since_crash.insert(offset);
                     assert!(self.settled.insert(offset), "{offset} is settled once");
