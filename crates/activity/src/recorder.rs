@@ -16,7 +16,8 @@ use crate::{
 pub struct Recorder(Option<Arc<RecordBuffers>>);
 
 struct RecordBuffers {
-    attempts: Mutex<AttemptBuffer>,
+    /// None without a budget.
+    attempts: Option<Mutex<AttemptBuffer>>,
     errors: Mutex<ErrorGroups>,
 }
 
@@ -25,7 +26,7 @@ impl Recorder {
     #[must_use]
     pub fn new(budget: AttemptBudget) -> Self {
         Self(Some(Arc::new(RecordBuffers {
-            attempts: AttemptBuffer::new(budget).into(),
+            attempts: (budget.bytes > 0).then(|| AttemptBuffer::new(budget).into()),
             errors: Mutex::default(),
         })))
     }
@@ -33,7 +34,9 @@ impl Recorder {
     /// Records an attempt for each event of the request, and an error for each that failed.
     pub fn attempted(&self, request: &SinkRequest<'_>) {
         let Some(buffers) = &self.0 else { return };
-        buffers.attempts.lock().add(request);
+        if let Some(attempts) = &buffers.attempts {
+            attempts.lock().add(request);
+        }
         for (event, outcome) in request.events.iter().zip(request.outcomes) {
             if let Some(why) = outcome.failure() {
                 self.error(
@@ -63,7 +66,8 @@ impl Recorder {
 
     pub(crate) fn take(&self, now: Timestamp, passed: Duration) -> (KeyedRecords, Vec<DueError>) {
         let Some(buffers) = &self.0 else { return Default::default() };
-        let attempts = buffers.attempts.lock().take(now, passed);
+        let attempts =
+            buffers.attempts.as_ref().map(|attempts| attempts.lock().take(now, passed)).unwrap_or_default();
         (attempts, buffers.errors.lock().take(now))
     }
 }

@@ -202,6 +202,7 @@ impl<'a> Event<'a> {
         let mut fields = Fields(self.bytes);
         while let Ok(Some((number, value))) = fields.next() {
             if let (5, Value::Bytes(entry)) = (number, value)
+                && may_be_named(entry, name)
                 && let Ok((key, value)) = attribute(entry)
                 && key == name
             {
@@ -258,6 +259,13 @@ fn check_any(bytes: &[u8]) -> Result<(), EventError> {
         }
     }
     Ok(())
+}
+
+/// False if no field of the entry holds this name; cheaper than reading the value.
+fn may_be_named(entry: &[u8], name: &str) -> bool {
+    let mut fields = Fields(entry);
+    std::iter::from_fn(|| fields.next().ok()?)
+        .any(|field| matches!(field, (1, Value::Bytes(own)) if own == name.as_bytes()))
 }
 
 fn attribute(entry: &[u8]) -> Result<(&str, AttributeValue<'_>), EventError> {

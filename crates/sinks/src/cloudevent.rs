@@ -35,8 +35,8 @@ impl From<EncodeError> for Failure {
 /// If the event cannot be expressed; `out` is then unchanged.
 pub(crate) fn write_json<'a>(out: &mut Vec<u8>, delivery: &'a Delivery) -> Result<Event<'a>, EncodeError> {
     let start = out.len();
-    let event = Event::parse(&delivery.bytes)?;
-    let result = write_object(out, &event, delivery);
+    let (event, attributes) = parse(&delivery.bytes)?;
+    let result = write_object(out, &event, attributes, delivery);
     if result.is_err() {
         out.truncate(start);
     }
@@ -56,7 +56,12 @@ pub fn event_json(delivery: &Delivery) -> Result<Vec<u8>, Failure> {
 /// Bytes that [`write_json`] usually needs beyond the stored bytes.
 pub(crate) const OVERHEAD_BYTES: usize = 256;
 
-fn write_object(out: &mut Vec<u8>, event: &Event<'_>, delivery: &Delivery) -> Result<(), EncodeError> {
+fn write_object(
+    out: &mut Vec<u8>,
+    event: &Event<'_>,
+    attributes: Attributes<'_>,
+    delivery: &Delivery,
+) -> Result<(), EncodeError> {
     out.extend_from_slice(b"{\"specversion\":");
     write_text(out, event.spec_version);
     for (name, text) in [("id", event.id), ("source", event.source), ("type", event.event_type)] {
@@ -64,7 +69,7 @@ fn write_object(out: &mut Vec<u8>, event: &Event<'_>, delivery: &Delivery) -> Re
         write_text(out, text);
     }
     let (mut content_type, mut has_time) = (None, false);
-    for (name, value) in unique_attributes(event)? {
+    for (name, value) in attributes {
         match name {
             "dataschema" if delivery.dataschema.is_some() => continue,
             // An empty text counts as absent, and the receiver would take it for another type.
@@ -91,16 +96,18 @@ fn write_object(out: &mut Vec<u8>, event: &Event<'_>, delivery: &Delivery) -> Re
 }
 
 /// The attributes in stored order. A repeated name keeps its last value, as in maps of protobuf.
-fn unique_attributes<'a>(event: &Event<'a>) -> Result<Vec<(&'a str, AttributeValue<'a>)>, EventError> {
-    let mut attributes: Vec<(&str, AttributeValue<'_>)> = Vec::with_capacity(8);
-    for attribute in event.attributes() {
-        let (name, value) = attribute?;
+type Attributes<'a> = Vec<(&'a str, AttributeValue<'a>)>;
+
+fn parse(bytes: &[u8]) -> Result<(Event<'_>, Attributes<'_>), EventError> {
+    let mut attributes = Attributes::with_capacity(8);
+    let event = Event::parse_with(bytes, |name, value| {
         match attributes.iter_mut().find(|(other, _)| *other == name) {
             Some((_, last)) => *last = value,
             None => attributes.push((name, value)),
         }
-    }
-    Ok(attributes)
+        Ok::<_, EventError>(())
+    })?;
+    Ok((event, attributes))
 }
 
 fn check_name(name: &str) -> Result<(), EncodeError> {

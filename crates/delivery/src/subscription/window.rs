@@ -335,6 +335,11 @@ impl Window {
     }
 
     fn position(&self, offset: Offset) -> Option<usize> {
+        // Where the subscription matches every event, the offset tells the place.
+        let place = usize::try_from(offset.0.checked_sub(self.entries.front()?.event.offset.0)?).ok()?;
+        if self.entries.get(place).is_some_and(|entry| entry.event.offset == offset) {
+            return Some(place);
+        }
         self.entries.binary_search_by_key(&offset, |entry| entry.event.offset).ok()
     }
 }
