@@ -7,8 +7,8 @@ use std::{path::Path, sync::Arc};
 
 use super::{Operation, ViewStore, ViewStoreError, Visit};
 
-/// sled's default is a gigabyte.
-const CACHE_BYTES: u64 = 32 << 20;
+/// sled's default is a gigabyte. The store is read only at a start, and a cached page takes several times its size.
+const CACHE_BYTES: u64 = 4 << 20;
 
 pub(super) struct SledView {
     tree: sled::Db,

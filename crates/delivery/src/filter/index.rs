@@ -106,7 +106,7 @@ impl<S> FilterIndex<S> {
             Arc::make_mut(&mut self.followed).insert(account);
             AccountIndex::default()
         });
-        let slot = index.occupy(id, subscription);
+        let slot = index.occupy(id, Slot { subscription, entries: Vec::with_capacity(patterns.len()) });
         for (pattern, offsets, pin) in patterns {
             index.add(slot, pattern, offsets, pin);
         }
@@ -185,8 +185,8 @@ impl<S> AccountIndex<S> {
         self.slots[slot.0 as usize].as_ref().expect("a match names an occupied slot")
     }
 
-    fn occupy(&mut self, id: SubscriptionId, subscription: S) -> SlotId {
-        let occupied = Some(Slot { subscription, entries: Vec::new() });
+    fn occupy(&mut self, id: SubscriptionId, slot: Slot<S>) -> SlotId {
+        let occupied = Some(slot);
         let slot = match self.free_slots.pop() {
             Some(slot) => {
                 self.slots[slot.0 as usize] = occupied;

@@ -204,7 +204,13 @@ impl SubscriptionState {
             }
             SubscriptionEvent::Advanced => {
                 self.window.release(self.counters.applied());
-                actions.run_worker |= self.mode != Mode::Detached && !self.is_done();
+                if self.is_done() {
+                    // A full window takes 30 KiB, and most subscriptions are idle most of the time.
+                    self.window.shrink_to_fit();
+                    self.ready.shrink_to_fit();
+                } else {
+                    actions.run_worker |= self.mode != Mode::Detached;
+                }
             }
             SubscriptionEvent::Tick => self.tick(inputs, actions),
         }

@@ -282,6 +282,12 @@ impl Window {
         self.settled_unreplicated -= count;
     }
 
+    /// Gives back the memory that no entry takes.
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.entries.shrink_to_fit();
+        self.unchecked.shrink_to_fit();
+    }
+
     /// The first unsettled event, in memory or not.
     pub(super) fn low_water(&self) -> Option<Offset> {
         let unloaded = || self.unloaded.first().map(|event| event.offset);
