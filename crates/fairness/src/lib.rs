@@ -182,6 +182,7 @@ impl<O: Owner> OwnerTable<O> {
         let mut granted = Vec::new();
         let mut refused = 0;
         while refused < self.turns.len()
+            && self.used < self.limit
             && let Some(owner) = self.turns.pop_front()
         {
             let holding = self.holding(owner);

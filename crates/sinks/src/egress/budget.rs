@@ -3,18 +3,25 @@
 use std::{
     fmt, io,
     net::{SocketAddr, ToSocketAddrs},
+    pin::pin,
+    sync::Arc,
     time::Duration,
 };
 
 use fanfare_environment::{Environment, Next, Worker};
 use fanfare_fairness::{FairLimiter, FairPermit};
 use fanfare_model::AccountId;
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::{Notify, oneshot},
+    time::timeout,
+};
 
 use crate::Failure;
 
 /// Longest wait for a connection; longer than most requests, whose end gives one back.
 const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(30);
+/// An eviction frees nothing if its sink has taken its connections again.
+const EVICTION_RETRY: Duration = Duration::from_millis(250);
 /// Look-ups at once, a thread each: the system's resolver blocks, for many seconds where a server does not answer.
 const LOOKUPS_MAX: usize = 32;
 
@@ -37,6 +44,9 @@ impl Default for ConnectionLimits {
 #[derive(Clone)]
 pub(crate) struct EgressBudget {
     connections: FairLimiter<AccountId>,
+    /// From so many open connections on, each new one has a sink close its idle ones.
+    evict_from: usize,
+    evictions: Arc<Notify>,
     lookups: FairLimiter<AccountId>,
     wait_max: Duration,
     environment: Environment,
@@ -48,6 +58,8 @@ impl EgressBudget {
         Self {
             environment,
             connections: FairLimiter::new(limits.connections_max, limits.account_connections_max),
+            evict_from: limits.connections_max - limits.connections_max / 8,
+            evictions: Arc::default(),
             lookups: FairLimiter::new(LOOKUPS_MAX, LOOKUPS_MAX),
             wait_max: CONNECTION_WAIT_MAX,
         }
@@ -80,13 +92,28 @@ impl AccountBudget {
     /// # Errors
     /// If that takes longer than half a minute. No event is at fault then.
     pub(crate) async fn connection(&self) -> Result<ConnectionPermit, Failure> {
-        let permit = self.budget.connections.acquire(self.account);
+        let permit = async {
+            let mut acquired = pin!(self.budget.connections.acquire(self.account));
+            loop {
+                if self.budget.connections.used() >= self.budget.evict_from {
+                    self.budget.evictions.notify_one();
+                }
+                if let Ok(permit) = timeout(EVICTION_RETRY, &mut acquired).await {
+                    return permit;
+                }
+            }
+        };
         timeout(self.budget.wait_max, permit).await.map_err(|_| {
             Failure::new(
                 Failure::CONNECTION_BUDGET,
                 "the account's sinks have as many connections open as they may: shorten the timeouts of sinks that hang",
             )
         })
+    }
+
+    /// Ends when idle connections have to make room for a new one of any account; first for the sink that has waited longest.
+    pub(crate) async fn evicted(&self) {
+        self.budget.evictions.notified().await;
     }
 
     /// True while a request of the account waits for a connection.

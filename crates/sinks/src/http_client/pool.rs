@@ -18,12 +18,12 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use tokio_util::task::TaskTracker;
 
 use crate::{
     Failure, MaySend,
-    egress::{AnswerText, ConnectionPermit, Connector, DialError, OpenConnection},
+    egress::{AccountBudget, AnswerText, ConnectionPermit, Connector, DialError, OpenConnection},
 };
 
 /// Shorter than the 5 s after which many servers close, so that a request rarely meets a closing connection.
@@ -163,7 +163,11 @@ impl Pool {
         idle.connections.push_back(IdleConnection { idle_since: Instant::now(), connection });
         if !idle.has_closer {
             idle.has_closer = true;
-            self.tasks.spawn(close_idle_connections(Arc::downgrade(&self.idle), self.idle_max));
+            self.tasks.spawn(close_idle_connections(
+                Arc::downgrade(&self.idle),
+                self.idle_max,
+                self.connector.budget().clone(),
+            ));
         }
     }
 
@@ -235,14 +239,19 @@ async fn exchange(
     }
 }
 
-/// Closes connections at the end of their idle time. Ends when no connection is left; [`Pool::put_back`] starts the
-/// next one.
-async fn close_idle_connections(idle: Weak<Mutex<Idle>>, idle_max: Duration) {
+/// Closes connections at the end of their idle time, or when the node runs short of connections.
+/// Ends when no connection is left; [`Pool::put_back`] starts the next one.
+async fn close_idle_connections(idle: Weak<Mutex<Idle>>, idle_max: Duration, budget: AccountBudget) {
+    let mut is_evicted = false;
     while let Some(idle) = idle.upgrade() {
         let next = {
             let mut idle = idle.lock();
             let now = Instant::now();
-            while idle.connections.front().is_some_and(|front| front.idle_since + idle_max <= now) {
+            while idle
+                .connections
+                .front()
+                .is_some_and(|front| is_evicted || front.idle_since + idle_max <= now)
+            {
                 idle.connections.pop_front();
             }
             match idle.connections.front() {
@@ -254,6 +263,6 @@ async fn close_idle_connections(idle: Weak<Mutex<Idle>>, idle_max: Duration) {
             }
         };
         drop(idle);
-        sleep_until(next).await;
+        is_evicted = timeout_at(next, budget.evicted()).await.is_ok();
     }
 }

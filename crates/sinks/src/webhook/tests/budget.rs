@@ -55,3 +55,14 @@ async fn wait_for_a_connection_has_an_end_that_blames_no_event() {
     assert_eq!(why(&outcome).class, Failure::CONNECTION_BUDGET);
     assert_eq!(receiver.connections(), 0);
 }
+
+#[tokio::test]
+async fn an_idle_connection_gives_its_place_to_another_account() {
+    let limits = ConnectionLimits { connections_max: 1, account_connections_max: 1 };
+    let (budget, receiver) =
+        (EgressBudget::new(limits, Environment::system()), Receiver::answering(200).await);
+    let mut idle = sink_of(fixture::ACCOUNT, &budget, &receiver.url());
+    Arc::get_mut(&mut idle).unwrap().client.set_idle_max(Duration::from_secs(3600));
+    assert_eq!(attempt_one(&idle).await, Outcome::OK);
+    assert_eq!(attempt_one(&sink_of(NEIGHBOUR, &budget, &receiver.url())).await, Outcome::OK);
+}
