@@ -129,6 +129,7 @@ impl Catalog {
             let opening = environment.run_blocking(move || store.open_log(&name, replica.0, roll));
             opening.await.map_err(OpenError::Log)?
         };
+        host.store().exclude_from_pool(&log);
         Box::pin(reencryption::reencrypt(host, &log, &options.encryption_keys))
             .await
             .map_err(OpenError::Reencryption)?;

@@ -211,6 +211,19 @@ impl Store {
         Ok(())
     }
 
+    /// Freed segments of `log` are removed from now on. A spare file keeps its old bytes until another log has written over them.
+    pub fn exclude_from_pool(&self, log: &Log) {
+        self.handle.shared.pool.exclude(&log.log.dir);
+    }
+
+    /// Removes every spare file. Blocking.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn clear_pool(&self) -> io::Result<()> {
+        self.handle.shared.pool.clear(&*self.handle.shared.fs)
+    }
+
     /// Replaces a small file atomically (temporary, sync, rename, directory sync), with magic, version, length and
     /// crc around `bytes`. Blocking.
     pub fn save_file(&self, name: &str, version: u32, bytes: &[u8]) -> Result<(), Fatal> {

@@ -2,6 +2,7 @@
 //! system's journal. A file that some reader still holds is never handed out.
 
 use std::{
+    collections::BTreeSet,
     io,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
@@ -43,6 +44,8 @@ struct Spares {
     /// How often a spare file was requested, whether or not there was one.
     requests: u64,
     is_closed: bool,
+    /// Directories of logs whose files are never taken.
+    excluded: BTreeSet<PathBuf>,
 }
 
 impl Pool {
@@ -98,7 +101,8 @@ impl Pool {
     /// Takes the file of a freed segment, or removes it. Durable at return.
     pub(crate) fn give(&self, fs: &dyn FileSystem, spare: Spare) -> io::Result<()> {
         let length = spare.file.length()?;
-        let place = if fits(length, self.segment_bytes) { self.reserve() } else { None };
+        let is_excluded = spare.path.parent().is_some_and(|dir| self.spares.lock().excluded.contains(dir));
+        let place = if fits(length, self.segment_bytes) && !is_excluded { self.reserve() } else { None };
         let Some(path) = place else {
             fs.remove(&spare.path)?;
             return sync_parent(fs, &spare.path);
@@ -111,6 +115,17 @@ impl Pool {
             .and_then(|()| fs.sync_dir(&self.dir));
         self.settle(moved.is_ok().then_some(Spare { path, file: spare.file }));
         moved
+    }
+
+    pub(crate) fn exclude(&self, dir: &Path) {
+        self.spares.lock().excluded.insert(dir.to_owned());
+    }
+
+    /// Removes every spare file. Durable at return.
+    pub(crate) fn clear(&self, fs: &dyn FileSystem) -> io::Result<()> {
+        let files = std::mem::take(&mut self.spares.lock().files);
+        files.iter().try_for_each(|spare| fs.remove(&spare.path))?;
+        fs.sync_dir(&self.dir)
     }
 
     /// Writes one more spare file; false if the pool is full or closed, or `has_room` denies that so many more bytes may
@@ -280,6 +295,18 @@ mod tests {
         assert!(pool.take(SEGMENT_BYTES).is_none());
         drop(reader);
         assert!(pool.take(SEGMENT_BYTES).is_some());
+    }
+
+    #[test]
+    fn neither_a_cleared_pool_nor_an_excluded_log_leaves_a_file() {
+        let (fs, pool) = filled();
+        pool.clear(&fs).expect("clear");
+        let (dir, path) = (Path::new("/secrets"), PathBuf::from("/secrets/1.seg"));
+        fs.create_dir(dir).expect("create directory");
+        let file = write_zeros(&fs, &path, SEGMENT_BYTES, &|_| true).expect("write").expect("room");
+        pool.exclude(dir);
+        pool.give(&fs, Spare { path, file }).expect("give");
+        assert!([dir, &pool.dir].iter().all(|dir| fs.list(dir).expect("list").is_empty()));
     }
 
     #[test]
