@@ -86,7 +86,7 @@ impl Control {
         settings: SubscriptionSettings,
         start: StartAt,
     ) -> Result<SubscriptionStatus, ControlError> {
-        let new = new_subscription(&*self.account(tenant)?, settings)?;
+        let new = new_subscription(&*self.account(tenant)?, settings, None)?;
         self.check_start(tenant, &start, new.includes_subaccounts).await?;
         let created = self.catalog.create_subscription(tenant, new, start).await?;
         Ok(self.in_effect(created).await)
@@ -162,7 +162,7 @@ impl Control {
         loop {
             let stored = self.stored_subscription(tenant, id)?;
             let expected = Some(rounds.expected(&*stored)?);
-            let new = new_subscription(&*self.account(tenant)?, change(&stored))?;
+            let new = new_subscription(&*self.account(tenant)?, change(&stored), Some(&stored))?;
             match self.catalog.update_subscription(tenant, id, new, expected).await {
                 Err(error) if rounds.goes_on_after(&error) => {}
                 answer => return Ok(self.in_effect(answer?).await),
@@ -242,12 +242,38 @@ impl Control {
 fn new_subscription(
     account: &AccountView,
     settings: SubscriptionSettings,
+    stored: Option<&Subscription>,
 ) -> Result<NewSubscription, FieldViolation> {
     let SubscriptionSettings { description, sink_id, selectors, includes_subaccounts, drains_old_sink } =
         settings;
     let sink = parse_id::<SinkId>("subscription.sink_id", &sink_id)?;
-    let types = selectors.into_iter().map(|selector| resolved(account, selector)).collect();
+    let types: Vec<_> = selectors.into_iter().map(|selector| resolved(account, selector)).collect();
+    let held = stored.filter(|stored| stored.sink == sink).map_or(&[][..], |stored| &stored.types);
+    for (index, wildcard) in
+        types.iter().enumerate().filter(|(_, one)| one.prefix().is_some() && !held.contains(one))
+    {
+        if let Some(name) = type_of_other_sinks(account, wildcard, sink) {
+            let problem = format!(
+                "includes {name}, which is not for this kind of sink: choose a longer prefix, or name the types"
+            );
+            return Err(FieldViolation::new(format!("subscription.selectors[{index}].type"), problem));
+        }
+    }
     Ok(NewSubscription { description, sink, types, includes_subaccounts, drains_old_sink })
+}
+
+/// A type that the wildcard chooses and the sink's kind may not receive. Not a rule of the catalog, whose log may hold such wildcards.
+fn type_of_other_sinks<'a>(
+    account: &'a AccountView,
+    wildcard: &SubscribedType,
+    sink: SinkId,
+) -> Option<&'a str> {
+    let kind = account.sinks.get(&sink)?.config.kind();
+    let names = account.event_types.keys().chain(account.system.event_types.keys());
+    let mut chosen = names.filter(|name| wildcard.chooses(name)).filter_map(|name| account.event_type(name));
+    chosen
+        .find(|one| !one.sink_kinds.is_empty() && !one.sink_kinds.contains(kind))
+        .map(|one| one.name.as_str())
 }
 
 /// The selector with the version that it stands for at this time. The catalog refuses types and versions that do not

@@ -77,7 +77,9 @@ async fn a_type_is_named_only_for_its_kinds_of_sinks() {
     create(&caller, only("kinesis")).await.unwrap();
     create(&caller, only("webhook")).await.unwrap();
     let sink = caller.sink(webhook("https://example.com/hook")).await.unwrap();
-    let refused = caller.subscription(choice(&sink, "kinesis")).await.unwrap_err();
-    assert_eq!(field(&refused), "subscription.selectors[0].type");
+    for chosen in ["kinesis", "*"] {
+        let refused = caller.subscription(choice(&sink, chosen)).await.unwrap_err();
+        assert_eq!(field(&refused), "subscription.selectors[0].type");
+    }
     caller.subscription(choice(&sink, "webhook")).await.unwrap();
 }
