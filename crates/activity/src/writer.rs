@@ -21,6 +21,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const APPEND_WAIT: Duration = Duration::from_secs(3);
 /// Size at which a batch takes no further record.
 const BATCH_BYTES: usize = 256 << 10;
+/// Bytes of batches that wait for the next round after a failed append.
+const RETRY_BYTES_MAX: usize = 16 << 20;
 /// Least time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -36,16 +38,19 @@ impl ActivityWriter {
     /// Writes until `stop`, and once more then.
     pub async fn run(self, stop: CancellationToken) {
         let (mut written_at, mut quiet_until) = (Instant::now(), Instant::now());
+        let mut unwritten = Vec::new();
         loop {
             let is_last = stop.run_until_cancelled(sleep(INTERVAL)).await.is_none();
             let passed = std::mem::replace(&mut written_at, Instant::now()).elapsed();
-            let (recorded, audited) =
-                tokio::join!(self.write_recorded(passed), stop.run_until_cancelled(self.write_audit()));
+            let (recorded, audited) = tokio::join!(
+                self.write_recorded(passed, &mut unwritten),
+                stop.run_until_cancelled(self.write_audit())
+            );
             if let Some(error) = recorded.or_else(|| audited.flatten())
                 && quiet_until <= written_at
             {
                 quiet_until = written_at + WARNING_INTERVAL;
-                tracing::warn!(%error, "failed to write to a log of accounts; attempts and errors are left out, audit records wait");
+                tracing::warn!(%error, "failed to write to a log of accounts; audit records wait, and attempts and errors while a retry may help");
             }
             if is_last {
                 return;
@@ -53,11 +58,15 @@ impl ActivityWriter {
         }
     }
 
-    /// Answers the first error.
-    async fn write_recorded(&self, passed: Duration) -> Option<AppendError> {
+    /// Answers the first error. Batches that a retry may cure stay in `unwritten`; their identities make the repeat safe.
+    async fn write_recorded(
+        &self,
+        passed: Duration,
+        unwritten: &mut Vec<(PartitionId, RecordBatch)>,
+    ) -> Option<AppendError> {
         let (attempts, errors) = self.recorder.take(Timestamp(self.environment.clock().unix_ms()), passed);
         self.directory.local(AttemptRecord::PARTITION).ok()?;
-        let (view, mut batches) = (self.catalog.view(), Vec::new());
+        let (view, mut batches) = (self.catalog.view(), std::mem::take(unwritten));
         for (account, records) in attempts {
             let records = records.into_iter().map(|(key, bytes)| (self.fresh_id(), key, bytes));
             batches.extend(batches_of(account, records).map(|batch| (AttemptRecord::PARTITION, batch)));
@@ -68,8 +77,20 @@ impl ActivityWriter {
             batches.extend(batches_of(error.account, records).map(|batch| (ErrorRecord::PARTITION, batch)));
             batches.extend(error_event::of(&error, id, &view));
         }
-        let appends = batches.into_iter().map(|(partition, batch)| self.append(partition, batch));
-        join_all(appends).await.into_iter().find_map(Result::err)
+        // Errors go first where there is not room for all.
+        batches.sort_by_key(|(partition, _)| *partition == AttemptRecord::PARTITION);
+        let results = join_all(
+            batches.iter().map(|(partition, batch)| append(&self.directory, *partition, batch.clone())),
+        )
+        .await;
+        let mut size_bytes = 0;
+        for ((partition, batch), result) in batches.into_iter().zip(&results) {
+            if result.as_ref().is_err_and(AppendError::is_retryable) && size_bytes < RETRY_BYTES_MAX {
+                size_bytes += batch.size_bytes();
+                unwritten.push((partition, batch));
+            }
+        }
+        results.into_iter().find_map(Result::err)
     }
 
     /// Answers the first error.
@@ -97,14 +118,9 @@ impl ActivityWriter {
         let batches =
             Vec::from_iter(batches_of(view.account.id, view.audit.values().map(|record| identified(record))));
         for batch in batches {
-            self.append(AuditRecord::PARTITION, batch).await?;
+            append(&self.directory, AuditRecord::PARTITION, batch).await?;
         }
         Ok(())
-    }
-
-    async fn append(&self, partition: PartitionId, batch: RecordBatch) -> Result<(), AppendError> {
-        let appended = timeout(APPEND_WAIT, self.directory.append(partition, batch)).await;
-        appended.unwrap_or(Err(AppendError::Unknown { partition })).map(drop)
     }
 
     fn fresh_id(&self) -> EventIdHash {
@@ -112,6 +128,15 @@ impl ActivityWriter {
         self.environment.random().fill(&mut bytes);
         EventIdHash(u128::from_be_bytes(bytes))
     }
+}
+
+async fn append(
+    directory: &Directory,
+    partition: PartitionId,
+    batch: RecordBatch,
+) -> Result<(), AppendError> {
+    let appended = timeout(APPEND_WAIT, directory.append(partition, batch)).await;
+    appended.unwrap_or(Err(AppendError::Unknown { partition })).map(drop)
 }
 
 fn batches_of(
