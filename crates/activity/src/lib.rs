@@ -18,5 +18,5 @@ pub use self::{
     reader::{ActivityError, ActivityPage, ActivityQuery, ActivityReader},
     record::ActivityRecord,
     recorder::Recorder,
-    writer::ActivityWriter,
+    writer::{ActivityWriter, audit_request},
 };

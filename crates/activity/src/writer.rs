@@ -130,6 +130,27 @@ impl ActivityWriter {
     }
 }
 
+/// Appends the record of a request that changes nothing in the catalog. A repeat of the request within the dedup window adds none.
+/// Like a change of the catalog, the request is not refused for a log that is full, damaged or not kept yet.
+///
+/// # Errors
+/// If a retry may write the record.
+pub async fn audit_request(directory: &Directory, request: &AuditRecord) -> Result<(), AppendError> {
+    if directory.local(AuditRecord::PARTITION).is_err() {
+        return Ok(());
+    }
+    let asked = serde_json::json!([request.actor, request.after]).to_string();
+    let mut batch = RecordBatchBuilder::new(request.account, 0);
+    batch.push(&record::encode(request), EventIdHash::of(&request.name, &asked), KeyHash(0));
+    match append(directory, AuditRecord::PARTITION, batch.finish()).await {
+        Err(error) if !error.is_retryable() || matches!(error, AppendError::DiskFull { .. }) => {
+            tracing::warn!(%error, name = request.name, key = %request.actor.key, "failed to audit a request; it is carried out without a record");
+            Ok(())
+        }
+        appended => appended,
+    }
+}
+
 async fn append(
     directory: &Directory,
     partition: PartitionId,

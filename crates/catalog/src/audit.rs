@@ -15,13 +15,13 @@ pub struct Actor {
 /// One change of one object. Holds no secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
-    /// Rises from record to record, across accounts.
+    /// Rises from record to record, across accounts; 0 of a request that the catalog does not see.
     pub number: u64,
     pub time: Timestamp,
     pub actor: Actor,
     /// The owner of the object.
     pub account: AccountId,
-    /// `account`, `key`, `event_type`, `schema`, `sink`, `subscription`, `limits` or `cluster`.
+    /// `account`, `key`, `event_type`, `schema`, `sink`, `subscription`, `limits`, `cluster` or `redrive`.
     pub kind: String,
     /// The object's id or name.
     pub name: String,

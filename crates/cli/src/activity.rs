@@ -226,6 +226,9 @@ impl OutputRecord for v1::AuditRecord {
 
     fn row(&self) -> Vec<String> {
         let mut change = match (object(&self.before), object(&self.after)) {
+            (None, Some(ref after)) if let Some(Value::String(action)) = after.get("requested") => {
+                format!("{action} requested")
+            }
             (None, _) => "created".to_owned(),
             (_, None) => "deleted".to_owned(),
             (Some(before), Some(after)) => difference(&before, &after).join(", "),

@@ -1,8 +1,12 @@
 //! Redrives and purges of dead letters.
 
-use fanfare_catalog::{ChangeError, RequestId, Tenant};
+use std::collections::BTreeSet;
+
+use fanfare_activity::audit_request;
+use fanfare_catalog::{Actor, AuditRecord, ChangeError, RequestId, Tenant};
 use fanfare_delivery::{CommandError, NewRedrive, Redrive, RedriveError, RedriveKind, Refusal, Withdrawals};
-use fanfare_model::{EventIdHash, RedriveId, SubscriptionId};
+use fanfare_model::{EventIdHash, RedriveId, SubscriptionId, Timestamp};
+use serde_json::{Value, json};
 
 use crate::{
     control::{Control, parse_id},
@@ -45,6 +49,18 @@ impl<'a> RedriveControl<'a> {
         };
         let id = self.redrive_id(tenant, &request.request_id)?;
         let new = NewRedrive { id, subscription, kind: request.kind, filter: request.filter.parse()? };
+        let DeadLetterFilterSettings { ids, reasons, from, before } = request.filter;
+        let action = match request.kind {
+            RedriveKind::Deliver => "redrive",
+            RedriveKind::Purge => "purge",
+        };
+        let filter = json!({ "id_count": ids.len(), "reasons": BTreeSet::from_iter(reasons), "from_ms": from, "before_ms": before });
+        self.audit(
+            tenant,
+            id,
+            json!({ "requested": action, "subscription_id": subscription, "filter": filter }),
+        )
+        .await?;
         let started = self.control.delivery.start_redrive(tenant.account(), new).await;
         let is_reused = started.is_err() && self.get(tenant, &id.to_string()).await.is_ok();
         let refused = if is_reused {
@@ -94,7 +110,8 @@ impl<'a> RedriveControl<'a> {
     /// # Errors
     /// If the account has no such redrive, or the dead letters have no leader here.
     pub async fn cancel(&self, tenant: Tenant, id: &str) -> Result<Redrive, ControlError> {
-        let id = parse_id::<RedriveId>("id", id)?;
+        let id = self.get(tenant, id).await?.start.id;
+        self.audit(tenant, id, json!({ "requested": "cancel" })).await?;
         let cancelled = self.control.delivery.cancel_redrive(tenant.account(), id).await;
         cancelled.map_err(|error| of_redrive(error, ControlError::RedriveUnknown { id }))
     }
@@ -106,6 +123,25 @@ impl<'a> RedriveControl<'a> {
     /// If `id` is not an id.
     pub fn withdrawals(&self, tenant: Tenant, id: &str) -> Result<Withdrawals, ControlError> {
         Ok(self.control.delivery.withdrawals(tenant.account(), parse_id("id", id)?))
+    }
+
+    /// Called before the request is carried out: a crash in between leaves a record too many, never a purge without one.
+    async fn audit(&self, tenant: Tenant, id: RedriveId, request: Value) -> Result<(), ControlError> {
+        let account = tenant.account();
+        let record = AuditRecord {
+            number: 0,
+            time: Timestamp(self.control.environment.clock().unix_ms()),
+            actor: Actor { account, key: tenant.key() },
+            account,
+            kind: "redrive".to_owned(),
+            name: id.to_string(),
+            before: None,
+            after: Some(request),
+            omitted: 0,
+        };
+        audit_request(self.control.delivery.activity().directory, &record)
+            .await
+            .map_err(|_| ChangeError::Unavailable.into())
     }
 
     fn redrive_id(&self, tenant: Tenant, request_id: &str) -> Result<RedriveId, ControlError> {

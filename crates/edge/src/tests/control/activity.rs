@@ -9,11 +9,11 @@ const HOOK: &str = "https://user:hidden@example.com/hidden?token=hidden";
 const ERROR_TYPE: &str = "com.twilio.error-logs.error.logged";
 
 /// Time stands still, so all deliveries are of one second.
-async fn node() -> Node {
+pub(super) async fn node() -> Node {
     Node::of(crate::tests::Node::start(NodeOptions { keeps_activity: true, ..NodeOptions::default() }).await)
 }
 
-fn logs(node: &Node, caller: &Caller) -> ActivityServiceClient<Authenticated> {
+pub(super) fn logs(node: &Node, caller: &Caller) -> ActivityServiceClient<Authenticated> {
     ActivityServiceClient::with_interceptor(node.channel.clone(), Bearer(caller.key.clone()))
 }
 

@@ -24,7 +24,7 @@ fn wanted(request_id: &str) -> PurgeDeadLettersRequest {
 
 #[tokio::test]
 async fn purge_is_a_resource_that_a_repeat_does_not_begin_again() {
-    let node = Node::new().await;
+    let node = super::activity::node().await;
     let acme = node.caller("acme").await;
     let begun = purge(&acme, wanted("monday")).await.unwrap();
     assert_eq!((begun.subscription_id.as_str(), begun.kind()), (SUBSCRIPTION, RedriveKind::Purge));
@@ -53,6 +53,16 @@ async fn purge_is_a_resource_that_a_repeat_does_not_begin_again() {
     ] {
         assert_eq!(told(&refused.unwrap_err()).1, "REDRIVE_UNKNOWN");
     }
+    let mut logs = super::activity::logs(&node, &acme);
+    let request = ListAuditRecordsRequest { name: begun.id, ..Default::default() };
+    let records = answer(logs.list_audit_records(request)).await.unwrap().records;
+    let requested =
+        |record: &AuditRecord| record.after.parse::<serde_json::Value>().unwrap()["requested"].take();
+    assert_eq!(
+        Vec::from_iter(records.iter().map(requested)),
+        ["cancel", "purge", "purge"],
+        "the repeat adds none"
+    );
 }
 
 #[tokio::test]
