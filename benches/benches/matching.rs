@@ -52,21 +52,44 @@ fn matching(criterion: &mut Criterion) {
         for count in [10, 1_000, 100_000] {
             let index = index(others, count);
             group.bench_function(BenchmarkId::from_parameter(count), |bencher| {
-                bencher.iter(|| {
-                    // Each event as if it were a batch of its own.
-                    let mut matches = 0;
-                    for bytes in &events {
-                        let filters = index.account(black_box(ACCOUNT)).expect("it has a subscription");
-                        let event_type = Event::type_of(black_box(bytes)).expect("an event");
-                        filters.match_event(event_type, Offset(1), |_| matches += 1);
-                    }
-                    assert_eq!(black_box(matches), EVENTS);
-                });
+                bencher.iter(|| assert_eq!(matches(&index, &events), EVENTS));
             });
         }
         group.finish();
     }
 }
 
-criterion_group!(benches, matching);
+fn wildcards(criterion: &mut Criterion) {
+    let mut index = FilterIndex::default();
+    for number in 0..10_000 {
+        let filter = Filter::of_prefix(&format!("com.acme.part{}.", number % 100));
+        index.insert(
+            ACCOUNT,
+            SubscriptionId::from_bytes(numbered(number)),
+            number,
+            [(Offset::ZERO..Offset(u64::MAX), &filter)],
+        );
+    }
+    let events: Vec<_> =
+        (0..EVENTS).map(|number| event(number, &format!("com.acme.part{number}.made"))).collect();
+    let mut group = criterion.benchmark_group("match 100 events by wildcards");
+    group.throughput(Throughput::Elements(EVENTS.into()));
+    group.bench_function("100 of 10000", |bencher| {
+        bencher.iter(|| assert_eq!(matches(&index, &events), 100 * EVENTS))
+    });
+    group.finish();
+}
+
+/// Each event as if it were a batch of its own.
+fn matches(index: &FilterIndex<u32>, events: &[Vec<u8>]) -> u32 {
+    let mut matches = 0;
+    for bytes in events {
+        let filters = index.account(black_box(ACCOUNT)).expect("it has a subscription");
+        let event_type = Event::type_of(black_box(bytes)).expect("an event");
+        filters.match_event(event_type, Offset(1), |_| matches += 1);
+    }
+    matches
+}
+
+criterion_group!(benches, matching, wildcards);
 criterion_main!(benches);

@@ -55,6 +55,12 @@ impl Filter {
         Self::without_pins(&record)
     }
 
+    /// A filter of all event types below a prefix, which ends with '.' or is empty.
+    #[must_use]
+    pub fn of_prefix(prefix: &str) -> Self {
+        Self { types: Vec::new(), prefixes: vec![prefix.into()] }
+    }
+
     pub(crate) fn without_pins(record: &FilterRecord) -> Self {
         Self::from_record(record, |_, _| None)
     }
