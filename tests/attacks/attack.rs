@@ -42,6 +42,9 @@ const LARGE_BYTES: usize = 1 << 20;
 const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const CONNECTIONS_AT_ONCE: usize = 8;
 const BATCH_EVENTS: usize = 200;
+const BACKLOG_EVENTS: usize = 1_000_000;
+/// A tenth of what [`Attack::OverRate`] sends.
+pub(crate) const EVENTS_PER_SECOND_MAX: u64 = 1000;
 /// Fields that no protobuf reader, or not every one, decodes: data that is no message, text that is not UTF-8, the
 /// fields 0, 2^29 and 2^61, and a group without an end.
 const UNREADABLE: [&[u8]; 6] = [
@@ -87,10 +90,14 @@ pub(crate) enum Attack {
     DeadLetters,
     /// Events that a protobuf reader cannot decode, in the account of those who read.
     Unreadable,
+    /// Ten times the events that the account may publish.
+    OverRate,
+    /// A million events that wait for a sink that is down, and more of them.
+    Backlog,
 }
 
 impl Attack {
-    pub(crate) const ALL: [Self; 13] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::References,
         Self::Streams,
         Self::Copies,
@@ -104,9 +111,16 @@ impl Attack {
         Self::UnknownNames,
         Self::DeadLetters,
         Self::Unreadable,
+        Self::OverRate,
+        Self::Backlog,
     ];
     /// The number of attacks, from the first, of an ordinary run.
     pub(crate) const ORDINARY: usize = 5;
+
+    /// True of what a tenant does without malice. Its twin is an account that does nothing.
+    fn is_noise(self) -> bool {
+        matches!(self, Self::Changes | Self::OverRate | Self::Backlog)
+    }
 
     fn documents(self, content: Content) -> Option<Documents> {
         match self {
@@ -123,7 +137,7 @@ impl Attack {
         Duration::from_millis(match self {
             Self::Changes => 1,
             Self::Connections | Self::Streams => 2,
-            Self::References | Self::RefusedChanges | Self::Unreadable => 20,
+            Self::References | Self::RefusedChanges | Self::Unreadable | Self::OverRate => 20,
             Self::DeadLetters => 50,
             // Each event goes to all sinks.
             Self::HangingSinks | Self::UnknownNames => 500,
@@ -173,6 +187,7 @@ impl Attacker {
         let destination = match (attack, content) {
             (Attack::HangingSinks, Content::Hostile) => format!("http://{}/", hanging.local_addr()?),
             (Attack::UnknownNames, Content::Hostile) => "http://nobody.invalid/".to_owned(),
+            (Attack::Backlog, _) => "http://127.0.0.1:65535/".to_owned(),
             (Attack::DeadLetters, Content::Hostile) => receivers.url(2),
             _ => receivers.url(1),
         };
@@ -182,11 +197,21 @@ impl Attacker {
         };
         let mut subscription = String::new();
         for _ in 0..sinks {
-            let webhook = WebhookSink { destination: destination.clone(), ..WebhookSink::default() };
+            let webhook = WebhookSink {
+                destination: destination.clone(),
+                batch_events: attack == Attack::OverRate,
+                ..WebhookSink::default()
+            };
             subscription = client.subscribe_webhook(EVENT_TYPE, webhook).await?;
         }
         if attack == Attack::RefusedChanges && content == Content::Hostile {
             client.pause(&subscription).await?;
+        }
+        if attack == Attack::Backlog && content == Content::Hostile {
+            // Numbers that no request has.
+            for number in (BACKLOG_EVENTS..).take(BACKLOG_EVENTS / BATCH_EVENTS) {
+                publish_batch(client, number).await?;
+            }
         }
         let (schema, data) =
             attack.documents(content).map(|made| (made.schema.to_string(), made.data)).unwrap_or_default();
@@ -195,6 +220,9 @@ impl Attacker {
 
     /// Sends requests at the attack's rate for as long as it is polled; counts them in `sent`.
     pub(crate) async fn run(self, sent: Arc<AtomicUsize>) {
+        if self.attack.is_noise() && self.content == Content::Harmless {
+            return;
+        }
         let attacker = Arc::new(self);
         let mut pace = interval(attacker.attack.interval());
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -253,24 +281,11 @@ impl Attacker {
                 client.publish_batch(events.collect()).await?;
                 Ok(())
             }
-            Attack::Changes => {
-                match (is_hostile, number % 2) {
-                    (false, _) => drop(client.stats(&self.subscription).await?),
-                    (true, 0) => drop(client.pause(&self.subscription).await?),
-                    (true, _) => drop(client.resume(&self.subscription).await?),
-                }
-                Ok(())
+            Attack::Changes if number.is_multiple_of(2) => {
+                Ok(client.pause(&self.subscription).await.map(drop)?)
             }
-            Attack::DeadLetters => {
-                let numbers = number * BATCH_EVENTS..(number + 1) * BATCH_EVENTS;
-                let events = numbers.map(|number| {
-                    // The receiver refuses key 0, and a refusal counts when others are taken.
-                    let id = format!("{}-{number}", number % 2);
-                    event(EVENT_TYPE, &id, &id, &json!({}))
-                });
-                client.publish_batch(events.collect()).await?;
-                Ok(())
-            }
+            Attack::Changes => Ok(client.resume(&self.subscription).await.map(drop)?),
+            Attack::DeadLetters | Attack::OverRate | Attack::Backlog => publish_batch(client, number).await,
             Attack::Unreadable => {
                 let id = format!("9-{number}");
                 let mut bytes = event(EVENT_TYPE, &id, &id, &json!({})).encode_to_vec();
@@ -328,6 +343,15 @@ async fn publish(client: &Client, event_type: &str, number: usize, data: &Value)
     let id = format!("1-{number}");
     client.publish(event(event_type, &id, &id, data)).await?;
     Ok(())
+}
+
+async fn publish_batch(client: &Client, number: usize) -> anyhow::Result<()> {
+    let events = (number * BATCH_EVENTS..(number + 1) * BATCH_EVENTS).map(|number| {
+        // The receiver that rejects refuses key 0, and a refusal counts when others are taken.
+        let id = format!("{}-{number}", number % 2);
+        event(EVENT_TYPE, &id, &id, &json!({}))
+    });
+    Ok(client.publish_batch(events.collect()).await?.into_iter().try_for_each(|stored| stored.map(drop))?)
 }
 
 /// A `PublishRequest` whose event may be any bytes.

@@ -14,10 +14,9 @@ use tokio::time::{Instant, interval};
 
 const EVENT_TYPE: &str = "test.bystander.happened";
 const KEYS: u32 = 8;
-const EVENTS: u32 = 150;
-const EVENT_INTERVAL: Duration = Duration::from_millis(20);
-const CONTROL_CALLS: usize = 30;
-const CONTROL_INTERVAL: Duration = Duration::from_millis(100);
+/// Rates that keep step with no attack.
+const EVENTS_PER_SECOND: u32 = 47;
+const CONTROL_CALLS_PER_SECOND: u32 = 11;
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Times from when each thing was due, so that a late start counts.
@@ -50,8 +49,8 @@ impl Bystander {
     }
 
     /// Fails if one call does.
-    pub(crate) async fn run(&self) -> anyhow::Result<Latencies> {
-        let (published, control) = tokio::try_join!(self.publish(), self.control())?;
+    pub(crate) async fn run(&self, seconds: u32) -> anyhow::Result<Latencies> {
+        let (published, control) = tokio::try_join!(self.publish(seconds), self.control(seconds))?;
         let accepted = eventually("delivery of all that the bystander published", DEADLINE, async || {
             let accepted = self.receivers.ledger(0).accepted();
             ensure!(accepted.len() == published.len(), "{} of {}", accepted.len(), published.len());
@@ -75,10 +74,10 @@ impl Bystander {
     }
 
     /// Each event with the time at which it was due, and how long after that it was acknowledged.
-    async fn publish(&self) -> anyhow::Result<Vec<(EventName, Duration, Duration)>> {
+    async fn publish(&self, seconds: u32) -> anyhow::Result<Vec<(EventName, Duration, Duration)>> {
         let mut published = Vec::new();
-        let mut pace = interval(EVENT_INTERVAL);
-        for number in 0..EVENTS {
+        let mut pace = interval(Duration::from_secs(1) / EVENTS_PER_SECOND);
+        for number in 0..seconds * EVENTS_PER_SECOND {
             let due = pace.tick().await;
             let name = EventName { key: number % KEYS, number };
             let event = event(
@@ -94,10 +93,10 @@ impl Bystander {
         Ok(published)
     }
 
-    async fn control(&self) -> anyhow::Result<Vec<Duration>> {
+    async fn control(&self, seconds: u32) -> anyhow::Result<Vec<Duration>> {
         let mut latencies = Vec::new();
-        let mut pace = interval(CONTROL_INTERVAL);
-        for number in 0..CONTROL_CALLS {
+        let mut pace = interval(Duration::from_secs(1) / CONTROL_CALLS_PER_SECOND);
+        for number in 0..seconds * CONTROL_CALLS_PER_SECOND {
             let due: Instant = pace.tick().await;
             let calls = async {
                 let client = Client::connect(&self.address, &self.key).await?;

@@ -2,6 +2,7 @@
 //!
 //! Each attack is compared with harmless requests of the same rate and size. The comparison is printed, never judged.
 //! `FANFARE_ATTACKS=all` runs those that an ordinary run leaves out, `FANFARE_ATTACKS=Streams` one alone.
+//! `FANFARE_ATTACKS_CLUSTER=1` takes three nodes, and `FANFARE_ATTACKS_SECONDS` gives each run another length than 3 s.
 
 mod attack;
 mod bystander;
@@ -20,20 +21,23 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use fanfare_proto::v1::{AccountLimits, UpdateAccountLimitsRequest};
 use fanfare_tests::{
     client::Client,
+    cluster::Cluster,
     node::Node,
     receivers::{Behaviour, Receivers},
 };
 use tokio::task::JoinSet;
 
 use crate::{
-    attack::{Attack, Attacker, Content},
+    attack::{Attack, Attacker, Content, EVENTS_PER_SECOND_MAX},
     bystander::{Bystander, Latencies},
 };
 
-/// One partition, so that nobody is spared by being elsewhere.
-const SETTINGS: [(&str, &str); 3] = [
+/// One partition, so that nobody is spared by being elsewhere. No spare segments, whose writing would be the loudest neighbour.
+const SETTINGS: [(&str, &str); 4] = [
+    ("FANFARE_STORAGE__POOL_SEGMENTS_MAX", "0"),
     ("FANFARE_DELIVERY__ALLOW_HTTP", "true"),
     ("FANFARE_DELIVERY__ALLOW_CIDRS", "[\"127.0.0.0/8\"]"),
     ("FANFARE_PUBLISH__PARTITIONS", "1"),
@@ -88,17 +92,32 @@ fn chosen() -> anyhow::Result<Vec<Attack>> {
 }
 
 async fn run(attack: Attack, content: Content) -> anyhow::Result<Outcome> {
+    if env::var_os("FANFARE_ATTACKS_CLUSTER").is_some() {
+        let mut cluster = Cluster::start(&SETTINGS).await?;
+        let first = cluster.nodes.iter_mut().find(|node| node.key().is_ok()).context("a node has the key")?;
+        return run_on(first, attack, content).await;
+    }
     let mut node = match attack {
         Attack::HangingSinks => {
             Node::start_with_open_files(OPEN_FILES, &[&SETTINGS[..], &FEW_FILES].concat()).await?
         }
         _ => Node::start(&SETTINGS).await?,
     };
+    run_on(&mut node, attack, content).await
+}
+
+async fn run_on(node: &mut Node, attack: Attack, content: Content) -> anyhow::Result<Outcome> {
     let attacking_key = match attack {
         Attack::Unreadable => node.key()?,
         _ => node.create_account("attacker")?,
     };
     let address = node.address().context("running")?.to_owned();
+    if attack == Attack::OverRate {
+        let limits =
+            Some(AccountLimits { events_per_second_max: Some(EVENTS_PER_SECOND_MAX), ..Default::default() });
+        let mut accounts = Client::connect(&address, &node.key()?).await?.library().accounts();
+        accounts.update_account_limits(UpdateAccountLimitsRequest { limits, ..Default::default() }).await?;
+    }
     let receivers =
         Arc::new(Receivers::start(0, [Behaviour::TakesAll, Behaviour::TakesAll, Behaviour::Rejects]).await?);
     let bystander = Bystander::prepare(&address, &node.key()?, receivers.clone()).await?;
@@ -111,7 +130,8 @@ async fn run(attack: Attack, content: Content) -> anyhow::Result<Outcome> {
     let sent = Arc::new(AtomicUsize::new(0));
     let mut attacking = JoinSet::new();
     attacking.spawn(attacker.run(sent.clone()));
-    let latencies = bystander.run().await?;
+    let latencies =
+        bystander.run(env::var("FANFARE_ATTACKS_SECONDS").map_or(Ok(3), |text| text.parse())?).await?;
     let memory_bytes_max = node.memory_bytes_max()?;
     ensure!(memory_bytes_max <= MEMORY_BYTES_MAX, "{} MiB of memory", memory_bytes_max >> 20);
     let exit = node.stop().await?;
