@@ -64,7 +64,15 @@ class Libraries(unittest.TestCase):
 
     def test_answers_keep_to_the_openapi_document(self):
         self.node.fanfare("type", "load-twilio")
-        self.subscribe("webhook", "--url", self.receiver.url)
+        sink, subscription = self.subscribe("webhook", "--url", self.receiver.url)
+        schema = self.node.fanfare("schema", "list")["id"]
+        known = {"Type": "paid", "Id": schema, "Version": "1", "Account": self.node.account}
+        # Made-up ids would all meet 404. Deletes keep them, or the other operations would find nothing.
+        with open(self.node.folder / "schemathesis.toml", "w") as settings:
+            for operations, sid in [("Sink", sink), ("Subscri", subscription), ("(Schema|EventType)", "")]:
+                parameters = ", ".join(f'"path.{name}" = "{value}"' for name, value in (known | {"Sid": sid}).items())
+                chosen = f'include-operation-id-regex = "^(List|Fetch|Create|Update){operations}"'
+                settings.write(f"[[operations]]\n{chosen}\nparameters = {{ {parameters} }}\n")
         checks = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance,ignored_auth"
         command = [pathlib.Path(sys.executable).with_name("schemathesis"), "run", f"{self.node.url}/v1/openapi.json"]
         command += ["--url", self.node.url, "--auth", f"{self.node.account}:{self.node.key}", "--checks", checks]
