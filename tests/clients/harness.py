@@ -69,6 +69,9 @@ class Node(contextlib.AbstractContextManager):
             "FANFARE_LIMITS__CHANGES__BURST": "100000",
             **settings,
         }
+        self.found()
+
+    def found(self):
         with open(self.folder / "log", "w") as log:
             made = json.loads(subprocess.check_output([PROGRAM, "init", "-o", "json"], env=self.environment, stderr=log))
         self.account, self.key = made["account"], made["key"]
@@ -103,6 +106,48 @@ class Node(contextlib.AbstractContextManager):
         client = Client(user or self.account, password or self.key)
         client.events.base_url = self.url
         return client.events.v1
+
+
+class Cluster(Node):
+    """Three nodes. Clients speak to the first, which is drained: the leader of everything is elsewhere."""
+
+    def found(self):
+        self.peers, self.others = sorted(f"127.0.0.1:{free_port()}" for _ in range(3)), {}
+        self.environment |= {"FANFARE_CLUSTER__INITIAL_PEERS": json.dumps(self.peers), "FANFARE_PUBLISH__PARTITIONS": "2"}
+        self.start(self.place(1))
+        for number in 2, 3:
+            self.start_other(number)
+        eventually(lambda: "made the first account" in (self.folder / "log").read_text())
+        self.key = (self.folder / "1" / "first-key").read_text().strip()
+        self.account = self.fanfare("account", "list")["id"]
+        self.fanfare("cluster", "drain", "1")
+
+    def place(self, number):
+        address, directory = self.peers[number - 1], str(self.folder / str(number))
+        return {"FANFARE_NODE__DATA_DIR": directory, "FANFARE_LISTEN__PEERS": address, "FANFARE_CLUSTER__ADDRESS": address}
+
+    def start_other(self, number):
+        environment = self.environment | self.place(number) | {"FANFARE_LISTEN__GRPC": "127.0.0.1:0"}
+        with open(self.folder / f"log-{number}", "w") as log:
+            self.others[number] = subprocess.Popen([PROGRAM, "serve"], env=environment, stdout=log, stderr=log)
+
+    def fail_over(self):
+        """Kills the nodes that may lead, one after the other, and starts each again when its successor leads."""
+        for number, process in list(self.others.items()):
+            process.kill()
+            process.wait()
+            eventually(lambda: self.is_led_by(5 - number))
+            self.start_other(number)
+            eventually(lambda: "ready" in (self.folder / f"log-{number}").read_text())
+
+    def is_led_by(self, number):
+        nodes = map(json.loads, self.run("cluster", "status").stdout.splitlines())
+        return any(node["id"] == number and node["leadsCatalog"] and node["leads"] == node["copies"] for node in nodes)
+
+    def stop(self):
+        for process in self.process, *self.others.values():
+            process.kill()
+            process.wait()
 
 
 def eventually(condition):

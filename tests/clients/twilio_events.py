@@ -17,9 +17,11 @@ SCHEMA = {"type": "object", "properties": {"total": {"type": "number"}}}
 class TwilioLibrary(unittest.TestCase):
     """Each operation once, and what the library makes of errors and pages."""
 
+    broker = Node
+
     @classmethod
     def setUpClass(cls):
-        cls.node = cls.enterClassContext(Node())
+        cls.node = cls.enterClassContext(cls.broker())
         cls.events, cls.fanfare, folder = cls.node.twilio(), cls.node.fanfare, cls.node.folder
         (folder / "schema.json").write_text(json.dumps(SCHEMA))
         cls.fanfare("schema", "create", "Order.Paid", "--file", folder / "schema.json")
