@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use fanfare_model::{AccountId, BrokerId, PartitionId, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The newest format version that this program reads and writes. Version 2 added the delivery, error and audit logs.
-pub const FORMAT_VERSION: u32 = 2;
+/// The newest format version that this program reads and writes. Version 2 added the delivery, error and audit logs, version 3 the
+/// commands of version 9.
+pub const FORMAT_VERSION: u32 = 3;
 
 /// Brokers, replicas and settings at one revision.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

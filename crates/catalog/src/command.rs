@@ -11,13 +11,15 @@ use fanfare_model::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AccountLimits, Actor, ClusterChange, NewEventType, NewSink, NewSubscription, RequestId, Role,
+    AccountLimits, Actor, ChangeError, ClusterChange, ClusterView, NewEventType, NewSink, NewSubscription,
+    RequestId, Role,
     api_key::{keyed_hash, role_before_roles},
     json_schema::Compatibility,
 };
 
 /// Version of the newest commands that this program reads and writes. A command has the version that its change came with, so
-/// that a cluster goes on while its nodes are upgraded, until somebody makes a newer change.
+/// that a cluster goes on while its nodes are upgraded, until somebody makes a newer change. From version 9 on, such a change waits for
+/// the cluster's format version.
 const VERSION: u32 = 9;
 /// Version of subaccounts, audit records and all that came with them.
 const SUBACCOUNTS: u32 = 8;
@@ -313,6 +315,16 @@ impl Command {
             version: if actor.is_some() { self.version.max(SUBACCOUNTS) } else { self.version },
             ..self
         }
+    }
+
+    /// # Errors
+    /// If another member may run a program that would stop at this command.
+    pub(crate) fn check_readable_in(&self, cluster: &ClusterView) -> Result<(), ChangeError> {
+        if self.version > SUBACCOUNTS && cluster.format_version < 3 && cluster.brokers.len() > 1 {
+            let problem = "is too new for this cluster: an operator runs `fanfare cluster upgrade` when every node has this version";
+            return Err(ChangeError::invalid("request", problem));
+        }
+        Ok(())
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use fanfare_catalog::{
-    AccountLimits, Broker, Catalog, ChangeError, ClusterChange, ClusterView, PlacedReplica, View,
+    AccountLimits, Broker, Catalog, ChangeError, ClusterChange, ClusterView, FORMAT_VERSION, PlacedReplica,
+    View,
 };
 use fanfare_model::{PartitionId, ReplicaId, Stream};
 use fanfare_partition::{
@@ -198,12 +199,16 @@ fn members(cluster: &ClusterView, placed: &[PlacedReplica]) -> Vec<Member> {
     placed.iter().filter_map(member).collect()
 }
 
-/// Takes the format that the streams need where no older program can be a member: alone, and at the founding.
+/// Takes the newest format where no older program can be a member: alone, and at the founding.
 async fn upgrade_if_safe(parts: &ReplicasParts) -> Result<(), ChangeError> {
     let cluster = parts.catalog.view().cluster.clone();
-    let format_version = parts.streams.iter().map(|stream| stream.stream.format_version()).max().unwrap_or(0);
-    if format_version > cluster.format_version && (parts.replication == 1 || cluster.replicas.is_empty()) {
-        parts.catalog.change_cluster(ClusterChange::Upgrade { format_version }).await?;
+    // Later formats make audit records, which would wait for ever without their stream.
+    let has_audit = parts.streams.iter().any(|stream| stream.stream == Stream::Audit);
+    if has_audit
+        && FORMAT_VERSION > cluster.format_version
+        && (parts.replication == 1 || cluster.replicas.is_empty())
+    {
+        parts.catalog.change_cluster(ClusterChange::Upgrade { format_version: FORMAT_VERSION }).await?;
     }
     Ok(())
 }

@@ -190,3 +190,16 @@ fn secrets_are_not_printed() {
     assert!(printed.contains("example.com"), "{printed}");
     assert!(!printed.contains("whsec_AAAA") && !printed.contains("PEM of a key"), "{printed}");
 }
+
+#[test]
+fn a_command_of_version_9_waits_until_every_member_reads_it() {
+    let broker =
+        |id| crate::Broker { id, incarnation: [1; 16], address: String::new(), registered: Timestamp(0) };
+    let brokers = [1, 2, 3].map(BrokerId).map(|id| (id, broker(id))).into();
+    let cluster = ClusterView { format_version: 2, brokers, ..ClusterView::default() };
+    let command = |limits| Command::new(Timestamp(0), Change::SetLimits(limits));
+    command(AccountLimits::default()).check_readable_in(&cluster).unwrap();
+    let newer = command(AccountLimits { retained_bytes_max: 1 << 30, ..AccountLimits::default() });
+    assert!(newer.check_readable_in(&cluster).unwrap_err().to_string().contains("cluster upgrade"));
+    newer.check_readable_in(&ClusterView { format_version: 3, ..cluster }).unwrap();
+}
