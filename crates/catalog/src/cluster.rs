@@ -6,7 +6,7 @@ use fanfare_model::{AccountId, BrokerId, PartitionId, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The newest format version that this program reads and writes. Version 2 added the delivery, error and audit logs, version 3 the
-/// commands of version 9.
+/// commands of version 9, the limit of subaccounts, and their names within a family.
 pub const FORMAT_VERSION: u32 = 3;
 
 /// Brokers, replicas and settings at one revision.
@@ -52,6 +52,8 @@ pub struct AccountLimits {
     /// Bytes of events within their retention; likewise.
     #[serde(default = "unlimited", skip_serializing_if = "is_unlimited")]
     pub retained_bytes_max: u64,
+    #[serde(default = "subaccounts_max", skip_serializing_if = "is_default_subaccounts")]
+    pub subaccounts_max: u64,
 }
 
 /// The limits that an operator gave one account; what is none is as for every account.
@@ -69,6 +71,8 @@ pub struct OwnLimits {
     pub bytes_per_second_max: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained_bytes_max: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subaccounts_max: Option<u64>,
 }
 
 /// A member of the cluster.
@@ -103,6 +107,10 @@ pub struct PlacedReplica {
 impl AccountLimits {
     pub const UNLIMITED: u64 = u64::MAX;
 
+    pub(crate) fn needs_version_9(&self) -> bool {
+        !is_unlimited(&self.retained_bytes_max) || !is_default_subaccounts(&self.subaccounts_max)
+    }
+
     pub(crate) fn has_rates(&self) -> bool {
         (self.events_per_second_max, self.bytes_per_second_max) != (Self::UNLIMITED, Self::UNLIMITED)
     }
@@ -121,6 +129,7 @@ impl AccountLimits {
             events_per_second_max: own.events_per_second_max.unwrap_or(self.events_per_second_max),
             bytes_per_second_max: own.bytes_per_second_max.unwrap_or(self.bytes_per_second_max),
             retained_bytes_max: own.retained_bytes_max.unwrap_or(self.retained_bytes_max),
+            subaccounts_max: own.subaccounts_max.unwrap_or(self.subaccounts_max),
         }
     }
 }
@@ -136,6 +145,7 @@ impl From<AccountLimits> for OwnLimits {
             events_per_second_max: Some(limits.events_per_second_max),
             bytes_per_second_max: Some(limits.bytes_per_second_max),
             retained_bytes_max: Some(limits.retained_bytes_max),
+            subaccounts_max: Some(limits.subaccounts_max),
         }
     }
 }
@@ -154,9 +164,8 @@ impl ClusterView {
         self.format_version <= FORMAT_VERSION
     }
 
-    /// The limits that hold for an account.
-    #[must_use]
-    pub fn limits_of(&self, account: AccountId) -> AccountLimits {
+    /// The limits of an account, without those that it inherits.
+    pub(crate) fn limits_of(&self, account: AccountId) -> AccountLimits {
         self.limits.with(self.own_limits.get(&account).copied().unwrap_or_default())
     }
 
@@ -205,6 +214,7 @@ impl Default for AccountLimits {
             events_per_second_max: Self::UNLIMITED,
             bytes_per_second_max: Self::UNLIMITED,
             retained_bytes_max: Self::UNLIMITED,
+            subaccounts_max: subaccounts_max(),
         }
     }
 }
@@ -213,6 +223,14 @@ impl OwnLimits {
     pub(crate) fn has_rates(&self) -> bool {
         self.events_per_second_max.or(self.bytes_per_second_max).is_some()
     }
+}
+
+fn subaccounts_max() -> u64 {
+    100
+}
+
+fn is_default_subaccounts(limit: &u64) -> bool {
+    *limit == subaccounts_max()
 }
 
 fn unlimited() -> u64 {

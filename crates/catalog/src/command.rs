@@ -31,7 +31,7 @@ const VERSION_BEFORE: u32 = 6;
 /// the secret before a rotation, version 6 certificates of sinks, and the roles and ends of keys, version 7 changes of
 /// the cluster by operators, version 8 subaccounts, the end of accounts, keys that sign webhooks, promises of schemas,
 /// wildcards, rates of publishing, subscriptions that begin anew, system types, more settings and kinds of sinks, and audit records,
-/// version 9 limits of retained bytes, and repoints that drain the old sink.
+/// version 9 limits of retained bytes and of subaccounts, and repoints that drain the old sink.
 const OLDEST: u32 = 3;
 /// Earlier commands carry the bare hash of a key's secret.
 const KEYED_HASHES_SINCE: u32 = 6;
@@ -211,10 +211,12 @@ impl Change {
         let signs = |key: &KeyRecord| key.signing_secret.is_some();
         let is_new = match self {
             Self::UpdateSubscription { spec, .. } if spec.drains_old_sink => return VERSION,
-            Self::SetLimits(limits) if limits.retained_bytes_max != AccountLimits::UNLIMITED => {
+            Self::SetLimits(limits) if limits.needs_version_9() => {
                 return VERSION;
             }
-            Self::Cluster(ClusterChange::OwnLimits { limits, .. }) if limits.retained_bytes_max.is_some() => {
+            Self::Cluster(ClusterChange::OwnLimits { limits, .. })
+                if limits.retained_bytes_max.or(limits.subaccounts_max).is_some() =>
+            {
                 return VERSION;
             }
             Self::CreateAccount(account) => account.parent.is_some(),

@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use fanfare_model::{AccountId, KeyId, Sink, SinkId, Subscription, SubscriptionId};
 use serde::{Deserialize, Serialize};
 
-use crate::{Account, ApiKey, AuditRecord, ClusterView, EventType, RequestRecord, Schema};
+use crate::{
+    Account, AccountLimits, ApiKey, AuditRecord, ClusterView, EventType, OwnLimits, RequestRecord, Schema,
+};
 
 /// One account and its objects: immutable, shared.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -107,6 +109,21 @@ impl View {
     #[must_use]
     pub fn account(&self, id: AccountId) -> Option<&Arc<AccountView>> {
         self.accounts.get(&id)
+    }
+
+    /// The limits that hold for an account. A subaccount without limits of publishing has those of its parent.
+    #[must_use]
+    pub fn limits_of(&self, id: AccountId) -> AccountLimits {
+        let own = |id| self.cluster.own_limits.get(&id).copied().unwrap_or_default();
+        let OwnLimits { events_per_second_max, bytes_per_second_max, retained_bytes_max, .. } =
+            self.account(id).and_then(|view| view.account.parent).map(own).unwrap_or_default();
+        let inherited = OwnLimits {
+            events_per_second_max,
+            bytes_per_second_max,
+            retained_bytes_max,
+            ..OwnLimits::default()
+        };
+        self.cluster.limits.with(inherited).with(own(id))
     }
 
     /// A key of any account, also one that has ended.

@@ -172,7 +172,7 @@ impl ReplicasParts {
 pub fn append_limits(views: watch::Receiver<Arc<View>>) -> AppendLimits {
     let limit = |max: u64| Some(max).filter(|max| *max != AccountLimits::UNLIMITED);
     AppendLimits::new(move |account| {
-        let limits = views.borrow().cluster.limits_of(account);
+        let limits = views.borrow().limits_of(account);
         AppendLimit {
             events_max: limit(limits.events_per_second_max),
             bytes_max: limit(limits.bytes_per_second_max),

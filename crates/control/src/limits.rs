@@ -37,12 +37,13 @@ impl<'a> LimitsControl<'a> {
     /// # Errors
     /// If there is no such account.
     pub fn find(&self, id: &str) -> Result<LimitsView, ControlError> {
-        let cluster = self.control.catalog.view().cluster.clone();
+        let view = self.control.catalog.view();
+        let cluster = &view.cluster;
         let Some(account) = self.account(id)? else {
             return Ok(LimitsView { limits: cluster.limits, own: OwnLimits::default() });
         };
         let own = cluster.own_limits.get(&account).copied().unwrap_or_default();
-        Ok(LimitsView { limits: cluster.limits_of(account), own })
+        Ok(LimitsView { limits: view.limits_of(account), own })
     }
 
     /// Changes the limits of the account `id` to what `change` makes of its own ones. If `id` is empty, it is given those of

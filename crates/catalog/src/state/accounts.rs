@@ -69,9 +69,17 @@ fn check(draft: &Draft<'_>, new: &NewAccount) -> Result<(), ChangeError> {
     if new.partitions == 0 {
         return Err(ChangeError::invalid("account", "needs a stream with at least one partition"));
     }
+    // Older programs know neither rule, and every replica must come to the same state.
+    let knows_families = draft.view.cluster.format_version >= 3;
+    let is_sibling = |view: &Arc<AccountView>| !knows_families || view.account.parent == new.parent;
+    if let Some(parent) = new.parent.filter(|_| knows_families) {
+        let siblings = draft.view.accounts.values().filter(|view| is_sibling(view));
+        check_limit(KIND, siblings.count(), draft.view.limits_of(parent).subaccounts_max)?;
+    }
     // Two accounts of one family would receive each other's events.
     let taken = |view: &Arc<AccountView>| {
-        view.account.name == new.name || new.parent.is_none() && view.account.id.family() == new.id.family()
+        is_sibling(view) && view.account.name == new.name
+            || new.parent.is_none() && view.account.id.family() == new.id.family()
     };
     if draft.view.accounts.contains_key(&new.id) || draft.view.accounts.values().any(taken) {
         return Err(ChangeError::Exists { kind: ObjectKind::Account, name: new.name.clone() });

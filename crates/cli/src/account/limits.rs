@@ -37,6 +37,9 @@ pub struct LimitsArguments {
     /// Most bytes of events within their retention, at least 128 MiB [default: no limit]
     #[arg(long, value_name = "BYTES|default")]
     retained_bytes_max: Option<NewLimit>,
+    /// Most subaccounts
+    #[arg(long, value_name = "COUNT|default")]
+    subaccounts_max: Option<NewLimit>,
 }
 
 /// None is the default: that of every account, or that of a new cluster.
@@ -89,6 +92,7 @@ fn request(arguments: LimitsArguments) -> v1::UpdateAccountLimitsRequest {
         events_per_second_max: limit("events_per_second_max", arguments.events_per_second_max),
         bytes_per_second_max: limit("bytes_per_second_max", arguments.bytes_per_second_max),
         retained_bytes_max: limit("retained_bytes_max", arguments.retained_bytes_max),
+        subaccounts_max: limit("subaccounts_max", arguments.subaccounts_max),
     };
     v1::UpdateAccountLimitsRequest {
         account_id: arguments.id.unwrap_or_default(),
@@ -108,6 +112,7 @@ fn fields(limits: v1::AccountLimits) -> OutputFields {
         ("eventsPerSecondMax", limits.events_per_second_max),
         ("bytesPerSecondMax", limits.bytes_per_second_max),
         ("retainedBytesMax", limits.retained_bytes_max),
+        ("subaccountsMax", limits.subaccounts_max),
     ];
     let set = limits.into_iter().filter_map(|(name, limit)| Some((name, limit?)));
     set.fold(OutputFields::new(), |fields, (name, limit)| fields.with(name, &limit))

@@ -8,7 +8,7 @@ use super::{ControlServices, open, required, update_mask::UpdateMask};
 use crate::{grpc::time::to_api, page::PagedList, problem::Problem};
 
 /// Fields that an update of limits may name.
-const LIMITS: [&str; 8] = [
+const LIMITS: [&str; 9] = [
     "sinks_max",
     "subscriptions_max",
     "event_types_max",
@@ -17,6 +17,7 @@ const LIMITS: [&str; 8] = [
     "events_per_second_max",
     "bytes_per_second_max",
     "retained_bytes_max",
+    "subaccounts_max",
 ];
 
 #[tonic::async_trait]
@@ -103,6 +104,7 @@ fn merged(mask: &UpdateMask, mut stored: OwnLimits, given: v1::AccountLimits) ->
     mask.assign("events_per_second_max", &mut stored.events_per_second_max, given.events_per_second_max);
     mask.assign("bytes_per_second_max", &mut stored.bytes_per_second_max, given.bytes_per_second_max);
     mask.assign("retained_bytes_max", &mut stored.retained_bytes_max, given.retained_bytes_max);
+    mask.assign("subaccounts_max", &mut stored.subaccounts_max, given.subaccounts_max);
     stored
 }
 
@@ -117,6 +119,7 @@ fn limits_message(limits: OwnLimits) -> v1::AccountLimits {
         events_per_second_max: limits.events_per_second_max.filter(is_limit),
         bytes_per_second_max: limits.bytes_per_second_max.filter(is_limit),
         retained_bytes_max: limits.retained_bytes_max.filter(is_limit),
+        subaccounts_max: limits.subaccounts_max,
     }
 }
 

@@ -75,3 +75,25 @@ async fn a_subaccount_cannot_subscribe_to_its_family() {
     let refused = answer(child.subscriptions.update_subscription(update)).await.unwrap_err();
     assert_eq!(field(&refused), "subscription.receive_events_from_subaccounts");
 }
+
+#[tokio::test]
+async fn subaccounts_are_limited_inherit_rates_and_have_names_within_their_family() {
+    use fanfare_catalog::{ChangeError, OwnLimits};
+    let node = super::activity::node().await;
+    let (acme, other) = (node.caller("acme").await, node.caller("other").await);
+    let limits =
+        OwnLimits { subaccounts_max: Some(1), events_per_second_max: Some(5), ..OwnLimits::default() };
+    node.catalog
+        .change_cluster(ClusterChange::OwnLimits { account: acme.tenant.account(), limits })
+        .await
+        .unwrap();
+    let create =
+        async |parent: &Caller, name| node.catalog.create_subaccount(parent.tenant.account(), name).await;
+    let child = create(&acme, "staging").await.unwrap();
+    assert_eq!(node.catalog.view().limits_of(child.id).events_per_second_max, 5);
+    assert!(matches!(create(&acme, "second").await, Err(ChangeError::Limit { limit: 1, .. })));
+    for name in ["staging", "acme"] {
+        create(&other, name).await.expect("a refusal would tell of another tenant");
+    }
+    assert!(matches!(create(&other, "staging").await, Err(ChangeError::Exists { .. })));
+}
