@@ -30,6 +30,9 @@ impl NewSink {
 }
 
 impl NewSubscription {
+    /// The catalog refuses more types and wildcards.
+    pub const TYPES_MAX: usize = 100;
+
     /// True if it chooses types or accounts that are made later.
     pub(crate) fn is_open_ended(&self) -> bool {
         self.includes_subaccounts || self.types.iter().any(|chosen| chosen.prefix().is_some())

@@ -3,7 +3,9 @@
 
 use std::{ops::Bound, sync::Arc};
 
-use fanfare_catalog::{AccountView, ChangeError, NewSubscription, ObjectKind, Tenant};
+use fanfare_catalog::{
+    AccountView, ChangeError, EventType, EventTypeStatus, NewSubscription, ObjectKind, Tenant,
+};
 use fanfare_model::{AccountId, SinkId, StartAt, SubscribedType, Subscription, SubscriptionId};
 
 use crate::{
@@ -248,32 +250,41 @@ fn new_subscription(
         settings;
     let sink = parse_id::<SinkId>("subscription.sink_id", &sink_id)?;
     let types: Vec<_> = selectors.into_iter().map(|selector| resolved(account, selector)).collect();
-    let held = stored.filter(|stored| stored.sink == sink).map_or(&[][..], |stored| &stored.types);
-    for (index, wildcard) in
-        types.iter().enumerate().filter(|(_, one)| one.prefix().is_some() && !held.contains(one))
+    let new = NewSubscription { description, sink, types, includes_subaccounts, drains_old_sink };
+    check_wildcards(account, &new, stored)?;
+    Ok(new)
+}
+
+/// Refuses a wildcard that chooses a type anew which could not be named. Not a rule of the catalog, whose log may hold such wildcards.
+fn check_wildcards(
+    account: &AccountView,
+    new: &NewSubscription,
+    stored: Option<&Subscription>,
+) -> Result<(), FieldViolation> {
+    let Some(kind) = account.sinks.get(&new.sink).map(|sink| sink.config.kind()) else { return Ok(()) };
+    let names = account.event_types.keys().chain(account.system.event_types.keys());
+    for EventType { name, status, sink_kinds, .. } in
+        names.filter_map(|name| account.event_type(name)).map(Arc::as_ref)
     {
-        if let Some(name) = type_of_other_sinks(account, wildcard, sink) {
-            let problem = format!(
-                "includes {name}, which is not for this kind of sink: choose a longer prefix, or name the types"
-            );
+        let held = || stored.filter(|stored| stored.types.iter().any(|held| held.chooses(name)));
+        let reason = if *status == EventTypeStatus::Restricted && held().is_none() {
+            "restricted"
+        } else if !sink_kinds.is_empty()
+            && !sink_kinds.contains(kind)
+            && held().is_none_or(|held| held.sink != new.sink)
+        {
+            "not for this kind of sink"
+        } else {
+            continue;
+        };
+        let mut selectors = new.types.iter().take(NewSubscription::TYPES_MAX);
+        if let Some(index) = selectors.position(|one| one.prefix().is_some() && one.chooses(name)) {
+            let problem =
+                format!("includes {name}, which is {reason}: choose a longer prefix, or name the types");
             return Err(FieldViolation::new(format!("subscription.selectors[{index}].type"), problem));
         }
     }
-    Ok(NewSubscription { description, sink, types, includes_subaccounts, drains_old_sink })
-}
-
-/// A type that the wildcard chooses and the sink's kind may not receive. Not a rule of the catalog, whose log may hold such wildcards.
-fn type_of_other_sinks<'a>(
-    account: &'a AccountView,
-    wildcard: &SubscribedType,
-    sink: SinkId,
-) -> Option<&'a str> {
-    let kind = account.sinks.get(&sink)?.config.kind();
-    let names = account.event_types.keys().chain(account.system.event_types.keys());
-    let mut chosen = names.filter(|name| wildcard.chooses(name)).filter_map(|name| account.event_type(name));
-    chosen
-        .find(|one| !one.sink_kinds.is_empty() && !one.sink_kinds.contains(kind))
-        .map(|one| one.name.as_str())
+    Ok(())
 }
 
 /// The selector with the version that it stands for at this time. The catalog refuses types and versions that do not

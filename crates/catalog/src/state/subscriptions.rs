@@ -14,7 +14,7 @@ use crate::{
 };
 
 const KIND: ObjectKind = ObjectKind::Subscription;
-const TYPES_MAX: usize = 100;
+const TYPES_MAX: usize = NewSubscription::TYPES_MAX;
 const EARLIER_SINKS_MAX: usize = 16;
 
 impl Draft<'_> {

@@ -77,7 +77,11 @@ async fn a_type_is_named_only_for_its_kinds_of_sinks() {
     create(&caller, only("kinesis")).await.unwrap();
     create(&caller, only("webhook")).await.unwrap();
     let sink = caller.sink(webhook("https://example.com/hook")).await.unwrap();
-    for chosen in ["kinesis", "*"] {
+    let status = v1::EventTypeStatus::Restricted.into();
+    create(&caller, v1::EventType { name: "old.paid".to_owned(), status, ..Default::default() })
+        .await
+        .unwrap();
+    for chosen in ["kinesis", "*", "old.*"] {
         let refused = caller.subscription(choice(&sink, chosen)).await.unwrap_err();
         assert_eq!(field(&refused), "subscription.selectors[0].type");
     }
