@@ -55,8 +55,12 @@ pub(super) fn answer<T, K: FromStr + Display + Ord>(
     let list = PagedList::filtered(&call.path, &format!("{filters:?}"));
     let token = call.parameters.get("PageToken").unwrap_or_default();
     let after = list.request::<K>(size, token)?.after;
-    let mut rest =
-        items.into_iter().filter(|item| after.as_ref().is_none_or(|after| item.key > *after)).peekable();
+    let skipped = if after.is_none() { (page as usize).saturating_mul(size as usize) } else { 0 };
+    let mut rest = items
+        .into_iter()
+        .filter(|item| after.as_ref().is_none_or(|after| item.key > *after))
+        .skip(skipped)
+        .peekable();
     let items: Vec<_> = rest.by_ref().take(size as usize).collect();
     let next = rest
         .peek()

@@ -42,6 +42,9 @@ pub(super) async fn list(call: &Call) -> Result<RestAnswer, RestError> {
 }
 
 pub(super) async fn create(call: &Call) -> Result<RestAnswer, RestError> {
+    if call.parameters.get("Description") == Some("") {
+        return Err(RestError::invalid("Description is empty: give a text").of_wrong_request(NOT_CREATED));
+    }
     let description = call.parameters.required("Description")?.to_owned();
     let sink_id = call.parameters.required("SinkSid")?.to_owned();
     let types = call.parameters.all("Types").iter().filter(|chosen| !chosen.is_empty());

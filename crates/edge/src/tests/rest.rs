@@ -172,6 +172,7 @@ async fn pages_lead_to_each_other_and_to_no_other_list() {
     let mut different = sids.clone();
     different.dedup();
     assert_eq!((sids.len(), different.len()), (5, 5));
+    assert_eq!(user.get("/v1/Sinks?PageSize=2&Page=2").await.1["sinks"][0]["sid"].to_string(), sids[4]);
     let (_, page) = user.get("/v1/Sinks?PageSize=2").await;
     let token = page["meta"]["next_page_url"].as_str().unwrap().rsplit('=').next().unwrap();
     for wrong in
@@ -235,6 +236,7 @@ async fn wrong_requests_say_what_is_wrong_and_change_nothing() {
         let form = [("Description", "x"), ("SinkSid", sink), ("Types", types)];
         assert_eq!(refused(&user.post("/v1/Subscriptions", &form).await), (400, code), "{sink} {types}");
     }
+    assert_eq!(refused(&user.post("/v1/Subscriptions", &[("Description", "")]).await), (400, 91101));
     assert_eq!(refused(&user.get("/v1/Sinks/x").await), (400, 91006));
     assert_eq!(refused(&user.get("/v1/Nothing").await), (404, 20404));
     assert_eq!(refused(&user.send(Method::PUT, "/v1/Sinks", &[]).await), (405, 20004));
