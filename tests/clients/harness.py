@@ -1,5 +1,6 @@
 """A node of the program that FANFARE_BINARY names, and a receiver, both on loopback."""
 
+import base64
 import collections
 import contextlib
 import http.server
@@ -114,6 +115,7 @@ class Cluster(Node):
     def found(self):
         self.peers, self.others = sorted(f"127.0.0.1:{free_port()}" for _ in range(3)), {}
         self.environment |= {"FANFARE_CLUSTER__INITIAL_PEERS": json.dumps(self.peers), "FANFARE_PUBLISH__PARTITIONS": "2"}
+        self.environment["FANFARE_ENCRYPTION_KEYS"] = base64.b64encode(os.urandom(32)).decode()
         self.start(self.place(1))
         for number in 2, 3:
             self.start_other(number)

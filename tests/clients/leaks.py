@@ -44,6 +44,8 @@ class Leaks(unittest.TestCase):
             eventually(lambda: node.fanfare("errors") and node.fanfare("attempts", "--sink", segment["id"]))
             commands = ["sink list", "key list", "status", "attempts", "errors", "audit"]
             places = {command: node.run(*command.split()).stdout.encode() for command in commands}
+            places["failed test"] = node.run("sink", "test", webhook["id"]).stderr.encode()
+            places["refusal"] = node.run("sink", "create", "webhook", "--url", url.replace("http", "ftp")).stderr.encode()
             places["REST"] = repr([sink.sink_configuration for sink in node.twilio().sinks.list()]).encode()
             self.assertTrue(all(places.values()))
             for changed in restarts:
@@ -64,7 +66,8 @@ class Leaks(unittest.TestCase):
 
     def test_an_earlier_key_is_not_needed_after_one_start_with_the_next(self):
         old, new = os.urandom(32), os.urandom(32)
-        self.assertEqual(self.leaks(self.encrypted(old), self.encrypted(new, old), self.encrypted(new)), set())
+        both = {"FANFARE_NODE__ENCRYPTION_KEYS_FILE": "", "FANFARE_ENCRYPTION_KEYS": b",".join(map(base64.b64encode, [new, old]))}
+        self.assertEqual(self.leaks(self.encrypted(old), both, self.encrypted(new)), set())
 
     def test_without_a_key_each_secret_is_found_and_in_the_catalog_alone(self):
         found = self.leaks({})

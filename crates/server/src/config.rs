@@ -5,13 +5,14 @@
 
 mod activity;
 mod cluster;
+mod encryption;
 mod load;
 mod optional_address;
 mod proxy;
 mod streams;
 mod units;
 
-use std::{fs, net::SocketAddr, path::PathBuf};
+use std::{net::SocketAddr, path::PathBuf};
 
 use fanfare_catalog::EncryptionKeys;
 use fanfare_delivery::{DeliveryOptions, RetryPolicy};
@@ -378,18 +379,9 @@ impl Default for TelemetryConfig {
 
 impl NodeConfig {
     /// # Errors
-    /// If the file cannot be read, or holds something else than keys.
+    /// If the file cannot be read, file or variable hold something else than keys, or both are given.
     pub(crate) fn encryption_keys(&self) -> Result<EncryptionKeys, ConfigError> {
-        let path = &self.encryption_keys_file;
-        if path.as_os_str().is_empty() {
-            return Ok(EncryptionKeys::default());
-        }
-        let wrong = |problem: String| ConfigError::Parse {
-            origin: format!("node.encryption_keys_file = {}", path.display()),
-            problem,
-        };
-        let text = fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
-        EncryptionKeys::parse(&text).map_err(|error| wrong(error.to_string()))
+        encryption::keys(&self.encryption_keys_file)
     }
 }
 
