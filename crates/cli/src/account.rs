@@ -88,6 +88,9 @@ async fn delete(id: String, session: &Session) -> Result<(), Failure> {
         .call(&attempted, async |client| client.accounts().delete_account(client.request(request)).await)
         .await?;
     say(&format!("deleted account {id}; its keys are refused, and its deliveries end"));
+    say(
+        "its data leaves the disks with retention: by default events after 4 hours, attempts and dead letters after 7 days, errors and audit records after 23",
+    );
     Ok(())
 }
 

@@ -197,8 +197,29 @@ async fn create(arguments: CreateSubscriptionArguments, session: &Session) -> Re
             subscription.id
         ));
     }
+    warn_of_deprecated_types(&subscription, session).await;
     say(&format!("next: fanfare subscription stats {}", subscription.id));
     Ok(())
+}
+
+/// The subscription is made, so a type that cannot be read is no failure.
+async fn warn_of_deprecated_types(subscription: &v1::Subscription, session: &Session) {
+    for name in
+        subscription.selectors.iter().map(|selector| &selector.r#type).filter(|name| !name.ends_with('*'))
+    {
+        let request = v1::GetEventTypeRequest { name: name.clone() };
+        let found = session.call("get event type", async |client| {
+            client.event_types().get_event_type(client.request(request)).await
+        });
+        if found
+            .await
+            .ok()
+            .and_then(|found| found.event_type)
+            .is_some_and(|found| found.status() == v1::EventTypeStatus::Deprecated)
+        {
+            say(&format!("warning: {name} is deprecated, and may be discontinued"));
+        }
+    }
 }
 
 async fn get(id: String, session: &Session) -> Result<(), Failure> {
