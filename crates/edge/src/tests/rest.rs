@@ -246,3 +246,77 @@ async fn wrong_requests_say_what_is_wrong_and_change_nothing() {
     let account = view.account(caller.tenant.account()).unwrap();
     assert_eq!((account.sinks.len(), account.subscriptions.len()), (1, 0));
 }
+
+#[tokio::test]
+async fn each_operation_is_refused_to_roles_without_the_right_and_to_other_accounts() {
+    use fanfare_catalog::Role::{Admin, Operator, Publisher, Reader};
+    let node = Node::new().await;
+    let (owner, other) = (node.caller("acme").await, node.caller("other").await);
+    node.catalog.create_schema(owner.tenant, "Own", "", "{}").await.unwrap();
+    node.event_type(&owner, "own", Some("Own"), EventTypeStatus::Available).await;
+    let sink = User::of(&node, &owner).sink().await;
+    let form = [
+        ("Description", "x"),
+        ("SinkSid", &sink),
+        ("Types", r#"{"type": "own"}"#),
+        ("Type", "paid"),
+        ("SchemaVersion", "1"),
+        ("TestId", "x"),
+    ];
+    let (_, subscription) = User::of(&node, &owner).post("/v1/Subscriptions", &form).await;
+    let document: Value = include_str!("../rest/openapi.json").parse().unwrap();
+    let paths = document["paths"].as_object().unwrap().iter().filter(|(path, _)| path.starts_with("/v1/"));
+    let mut operations = Vec::new();
+    for (template, item) in paths {
+        let sid = if template.contains("Sinks") { &sink } else { subscription["sid"].as_str().unwrap() };
+        let path = template
+            .replace("{Sid}", sid)
+            .replace("{Type}", "own")
+            .replace("{Id}", "Own")
+            .replace("{Version}", "1");
+        let methods = [Method::GET, Method::POST, Method::DELETE]
+            .into_iter()
+            .filter(|method| item.get(method.as_str().to_lowercase()).is_some());
+        operations.extend(methods.map(|method| (method, path.clone(), template.contains('{'))));
+    }
+    assert_eq!(operations.len(), 22);
+    for (caller, role) in [
+        (&owner, Publisher),
+        (&owner, Reader),
+        (&other, Operator),
+        (&other, Admin),
+        (&other, Publisher),
+        (&other, Reader),
+    ] {
+        let account = caller.tenant.account();
+        let user = User::new(&node, &account.to_string(), &new_key(&node.catalog, account, role).await);
+        let (revision, is_owner) = (node.catalog.view().revision, account == owner.tenant.account());
+        for (method, path, names_object) in &operations {
+            let expected = match (role, *method == Method::GET) {
+                (Publisher, _) | (Reader, false) => 403,
+                _ if *names_object && !is_owner => 404,
+                (_, true) => 200,
+                (_, false) => 400,
+            };
+            let (status, answer) = user.send(method.clone(), path, &form).await;
+            assert_eq!(
+                (status.as_u16(), node.catalog.view().revision),
+                (expected, revision),
+                "{method} {path} by {role:?}: {answer}"
+            );
+            assert!(
+                is_owner || expected != 200 || !answer.to_string().contains(&format!("{sink:?}")),
+                "{answer}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn too_many_changes_are_refused_with_twilios_code() {
+    let change_limits = ChangeLimits { per_second: 1, burst: 1, running_max: 8 };
+    let node = Node::start(NodeOptions { change_limits, ..NodeOptions::default() }).await;
+    let user = User::of(&node, &node.caller("acme").await);
+    let answers = futures_util::future::join_all((0..20).map(|_| user.post("/v1/Sinks", &[]))).await;
+    assert!(answers.iter().any(|answer| refused(answer) == (429, 20429)));
+}

@@ -88,6 +88,7 @@ struct Objects {
     subscription: String,
     key: String,
     subaccount: String,
+    redrive: String,
 }
 
 impl Objects {
@@ -105,12 +106,52 @@ impl Objects {
         let key = node.catalog.authenticate(&key).unwrap().key().to_string();
         let subaccount = node.catalog.create_subaccount(owner.tenant.account(), &sink).await.unwrap();
         let (subscription, subaccount) = (subscription.subscription.unwrap().id, subaccount.id.to_string());
-        Self { sink, used_sink, subscription, key, subaccount }
+        let purge = PurgeDeadLettersRequest { subscription_id: subscription.clone(), ..Default::default() };
+        let redrive =
+            answer(owner.dead_letters.clone().purge_dead_letters(purge)).await.unwrap().redrive.unwrap().id;
+        Self { sink, used_sink, subscription, key, subaccount, redrive }
+    }
+
+    /// A request that names one of the objects, if the method takes one that has to exist.
+    fn naming(&self, method: &str) -> Option<Vec<u8>> {
+        let first_field = match method.split_once('/').unwrap().1 {
+            "GetEventType" => "paid",
+            "GetSchema" | "ListSchemaVersions" => "New",
+            "GetSchemaVersion" => {
+                return Some(
+                    GetSchemaVersionRequest { schema_id: "New".to_owned(), version: 1 }.encode_to_vec(),
+                );
+            }
+            "GetEvent" => {
+                return Some(
+                    GetEventRequest { id: "own".to_owned(), source: event("own").source }.encode_to_vec(),
+                );
+            }
+            "GetEventStatus" => {
+                return Some(
+                    GetEventStatusRequest {
+                        subscription_id: self.subscription.clone(),
+                        event_id: "own".to_owned(),
+                        event_source: event("own").source,
+                    }
+                    .encode_to_vec(),
+                );
+            }
+            "GetSubscription" | "GetSubscriptionStats" => &self.subscription,
+            "GetRedrive" => &self.redrive,
+            "GetSink" => &self.sink,
+            "GetApiKey" => &self.key,
+            "GetAccount" | "GetAccountLimits" => &self.subaccount,
+            "CreateSchemaVersion" => return self.change(method),
+            name if ["Publish", "Create", "Purge"].iter().any(|verb| name.starts_with(verb)) => return None,
+            _ => return self.change(method),
+        };
+        Some(first_field.to_owned().encode_to_vec())
     }
 
     /// A request that changes something if it is let in; none for methods that change nothing.
     fn change(&self, method: &str) -> Option<Vec<u8>> {
-        let Self { sink, used_sink, subscription, key, subaccount } = self;
+        let Self { sink, used_sink, subscription, key, subaccount, redrive } = self;
         let (sink_id, id) = (sink.clone(), subscription.clone());
         let event = || super::event(method);
         let new_type = |description: &str| {
@@ -181,6 +222,10 @@ impl Objects {
             "RotateSinkSecret" => {
                 RotateSinkSecretRequest { id: sink_id, ..Default::default() }.encode_to_vec()
             }
+            // A text alone is encoded as field 1, which is the id in these requests.
+            "TestSink" | "DeleteSink" => sink_id.encode_to_vec(),
+            "RedriveDeadLetters" | "PurgeDeadLetters" => id.encode_to_vec(),
+            "CancelRedrive" => redrive.encode_to_vec(),
             "CreateApiKey" => {
                 let api_key = Some(ApiKey { role: v1::Role::Publisher.into(), ..ApiKey::default() });
                 CreateApiKeyRequest { api_key, ..Default::default() }.encode_to_vec()
@@ -274,6 +319,44 @@ async fn each_role_may_call_its_methods_and_a_refused_call_changes_nothing() {
                 let after = (node.catalog.view().revision, node.events.positions().borrow().high_watermark);
                 assert_eq!(after, before, "{cell}");
             }
+        }
+    }
+}
+
+#[tokio::test]
+async fn no_role_of_a_stranger_or_a_subaccount_finds_or_changes_an_object() {
+    let node = Node::new().await;
+    let owner = node.caller("acme").await;
+    owner.event_type("paid").await;
+    let publish = PublishRequest { event: Some(event("own")) }.encode_to_vec();
+    call(&node, &owner.key, "PublisherService/Publish", publish).await.unwrap();
+    let (objects, account) = (Objects::create(&node, &owner).await, owner.tenant.account());
+    for method in ["EventTypeService/CreateEventType", "SchemaService/CreateSchema"] {
+        call(&node, &owner.key, method, objects.change(method).unwrap()).await.unwrap();
+    }
+    let child = node.catalog.create_subaccount(account, "child").await.unwrap().id;
+    let stranger = node.caller("stranger").await.tenant.account();
+    let roles = [Role::Operator, Role::Admin, Role::Publisher, Role::Reader].into_iter().enumerate();
+    for (other, (column, role)) in
+        roles.clone().map(|role| (stranger, role)).chain(roles.skip(1).map(|role| (child, role)))
+    {
+        let key = new_key(&node.catalog, other, role).await;
+        let revision = node.catalog.view().revision;
+        for cells in MATRIX.trim().lines().map(|row| Vec::from_iter(row.split_whitespace())) {
+            let method = cells[0];
+            let reaches_all =
+                role == Role::Operator && (method.starts_with("Account") || method.starts_with("ApiKey"));
+            let Some(request) = objects.naming(method).filter(|_| !reaches_all) else { continue };
+            if objects.change(method).is_none() {
+                call(&node, &owner.key, method, request.clone()).await.expect(method);
+            }
+            let refused = call(&node, &key, method, request).await.expect_err(method);
+            let expected = if cells[column + 1] == "-" { Code::PermissionDenied } else { Code::NotFound };
+            assert_eq!(
+                (refused.code(), node.catalog.view().revision),
+                (expected, revision),
+                "{method} by {role:?}: {refused}"
+            );
         }
     }
 }
