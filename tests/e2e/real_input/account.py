@@ -26,6 +26,7 @@ from standardwebhooks import Webhook
 from twilio.request_validator import RequestValidator
 
 PROGRAM, PROTO, MODULES, WORK = (pathlib.Path(argument).resolve() for argument in sys.argv[1:5])
+ROLE, EXTERNAL_ID = "arn:aws:iam::123456789012:role/events", "known-to-both"
 TWILIO_TOKEN = "0123456789abcdef0123456789abcdef"
 REPEATS = 6
 KILL_AFTER = 700
@@ -154,6 +155,25 @@ def start_kinesis():
     return client, endpoint, arn
 
 
+def check_role_assumed():
+    from moto.sts.models import sts_backends
+
+    assumed = {(role.role_arn, role.external_id) for role in sts_backends["123456789012"]["aws"].assumed_roles}
+    assert assumed == {(ROLE, EXTERNAL_ID)}, assumed
+
+
+def check_reflection(channel):
+    """A client without our files learns the API from the node, imports included."""
+    from google.protobuf.descriptor_pool import DescriptorPool
+    from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
+
+    database = ProtoReflectionDescriptorDatabase(channel)
+    pool = DescriptorPool(database)
+    services = {name: pool.FindServiceByName(name) for name in database.get_services()}
+    event = services["fanfare.v1.PublisherService"].methods_by_name["Publish"].input_type.fields[0]
+    assert event.message_type.full_name == "io.cloudevents.v1.CloudEvent"
+
+
 def read_kinesis(client):
     found = collections.Counter()
     by_key = collections.defaultdict(list)
@@ -233,6 +253,7 @@ def subscribe(node, documents, hook, kinesis):
     from fanfare.v1 import sink_pb2, sink_pb2_grpc, subscription_pb2, subscription_pb2_grpc
 
     channel, key = grpc.insecure_channel(node.address), node.metadata
+    check_reflection(channel)
     schemas, types = schema_pb2_grpc.SchemaServiceStub(channel), event_type_pb2_grpc.EventTypeServiceStub(channel)
     for name, document in documents.items():
         schema_id = f"GitHub.{name}"
@@ -247,7 +268,7 @@ def subscribe(node, documents, hook, kinesis):
     webhook = sink_pb2.WebhookSink(destination=hook, twilio_auth_token=TWILIO_TOKEN)
     created = sinks.CreateSink(sink_pb2.CreateSinkRequest(sink=sink_pb2.Sink(webhook=webhook)), metadata=key).sink
     endpoint, arn = kinesis
-    stream = sink_pb2.KinesisSink(arn=arn, endpoint_override=endpoint)
+    stream = sink_pb2.KinesisSink(arn=arn, role_arn=ROLE, external_id=EXTERNAL_ID, endpoint_override=endpoint)
     other = sinks.CreateSink(sink_pb2.CreateSinkRequest(sink=sink_pb2.Sink(kinesis=stream)), metadata=key).sink
 
     subscriptions = subscription_pb2_grpc.SubscriptionServiceStub(channel)
@@ -339,7 +360,7 @@ def main():
         {
             "FANFARE_DELIVERY__ALLOW_HTTP": "true",
             "FANFARE_DELIVERY__ALLOW_CIDRS": '["127.0.0.0/8"]',
-            "FANFARE_SINKS__KINESIS__ALLOW_NODE_CREDENTIALS": "true",
+            "AWS_ENDPOINT_URL_STS": endpoint,
             "AWS_ACCESS_KEY_ID": "test",
             "AWS_SECRET_ACCESS_KEY": "test",
         }
@@ -380,6 +401,7 @@ def account_for_everything(node, client, endpoint, arn):
         assert received["dataschema"] == f"urn:fanfare:schema:GitHub.{name}:1", received["dataschema"]
     in_kinesis, by_key = read_kinesis(client)
     check_same_events("Kinesis", in_kinesis, events)
+    check_role_assumed()
     for key, identifiers in by_key.items():
         first = list(dict.fromkeys(identifiers))
         assert first == sorted(first, key=positions.get), f"the order of {key} was changed"
