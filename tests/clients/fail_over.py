@@ -66,6 +66,20 @@ class Features(unittest.TestCase):
         self.node.fail_over()
         self.assertEqual([self.received(sink, subscription, 6) for sink in (old, new)], [[], ["a", "b", "c"]])
 
+    def test_a_batch_that_is_unanswered_when_its_leader_dies_comes_again(self):
+        receiver, sink = self.webhook("--batch")
+        subscription = self.subscribe(sink)
+        self.fanfare("sink", "rotate-secret", sink)
+        receiver.answers.clear()
+        self.publish(*"abc")
+        receiver.next()
+        self.node.fail_over()
+        receiver.answers.set()
+        eventually(lambda: self.fanfare("subscription", "stats", subscription)["delivered"] == 3)
+        requests = list(receiver.requests.queue)
+        self.assertEqual(list({event["id"]: None for request in requests for event in json.loads(request.body)}), list("abc"))
+        self.assertEqual(len(requests[-1].headers["webhook-signature"].split()), 2, "the old secret and the new one")
+
     def test_a_family_grows_and_shrinks(self):
         receiver, sink = self.webhook()
         subscription = self.subscribe(sink, "--subaccounts")

@@ -29,6 +29,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         body = self.rfile.read(int(self.headers["content-length"] or 0)).decode()
         self.server.requests.put(Request(self.path, self.headers, body))
+        self.server.answers.wait(DEADLINE_SECONDS)
         self.send_response(500 if self.path.startswith("/refuse") else 200)
         self.send_header("content-length", "0")
         self.end_headers()
@@ -43,6 +44,9 @@ class Receiver(http.server.ThreadingHTTPServer):
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
         self.url, self.requests = f"http://127.0.0.1:{self.server_port}", queue.Queue()
+        # Requests are held while this is cleared.
+        self.answers = threading.Event()
+        self.answers.set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def __exit__(self, *_):
