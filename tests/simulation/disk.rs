@@ -20,6 +20,9 @@ use crate::{
     world::{Dice, End, Machine, Power, World},
 };
 
+/// Part of the paths of one partition's segments. An open file keeps the name that it was made with, which is rarely `.seg`.
+pub(crate) const SEGMENTS: &str = "/events-0/";
+
 /// The disk of one life.
 #[derive(Clone)]
 pub(crate) struct SimulatedDisk {
@@ -145,7 +148,7 @@ impl Shared {
         if let Some((moment, end)) = state.ending.take_if(|(moment, _)| moment.pass(what, path)) {
             if let Moment::BeforeSync { part, .. } = moment {
                 self.world.count(match part {
-                    ".seg" => "a life ended right before the sync of a segment",
+                    ".seg" | SEGMENTS => "a life ended right before the sync of a segment",
                     _ => "a life ended right before another sync",
                 });
             }

@@ -3,7 +3,7 @@
 use fanfare_log::memory::Failure;
 
 use crate::{
-    disk::{Moment, SimulatedDisk},
+    disk::{Moment, SEGMENTS, SimulatedDisk},
     receiver::Mood,
     retention::Retention,
     world::{Dice, End},
@@ -80,7 +80,9 @@ impl LifePlan {
         };
         let end_at = match dice.below(10) {
             _ if end == End::Stop => None,
-            0..4 => Some(Moment::Operation(dice.below(2_000))),
+            // Only here is a frame torn: a few seeds in a hundred would come by this moment otherwise.
+            0..2 => Some(Moment::BeforeSync { part: SEGMENTS, passing: dice.between(20, 200) }),
+            2..4 => Some(Moment::Operation(dice.below(2_000))),
             4..7 => Some(Moment::After { part: place(dice), passing: dice.between(1, 80) }),
             7..9 => Some(Moment::BeforeSync { part: place(dice), passing: dice.below(40) }),
             _ => None,
