@@ -19,7 +19,8 @@ impl ReadAction {
     /// Nothing that the read looks for is in memory: without one event, the subscription would not get on.
     pub(crate) fn is_needed_by(&self, machine: &SubscriptionState) -> bool {
         match self {
-            Self::Reload(_) | Self::Backlog { .. } => machine.window.len() == 0,
+            Self::Reload(_) => machine.window.len() == 0,
+            Self::Backlog { .. } => machine.window.len() == 0 && !machine.position.has_read_ahead(),
             Self::ScanKeys { .. } => machine.parked_keys.buffered_bytes() == 0,
         }
     }
@@ -114,7 +115,8 @@ impl SubscriptionState {
         if !self.window.unloaded().is_empty() {
             return self.window.start_reload().map(ReadAction::Reload);
         }
-        if !self.window.has_room(0, self.parked_keys.queued_or_busy()) {
+        // A window that takes events read ahead is always full, and would run dry during a read that waited for room.
+        if !self.window.has_room(0, self.parked_keys.queued_or_busy()) && !self.position.has_read_ahead() {
             return None;
         }
         let from = self.position.start_read(inputs.fan_out_offset)?;

@@ -39,6 +39,8 @@ struct Backlog {
     /// Next offset to read.
     end: Offset,
     reading: bool,
+    /// With so few events read ahead the next read begins: half of the last read.
+    prefetch_at: usize,
     /// Append time of the last event known at `read_to`.
     append_time: Option<Timestamp>,
 }
@@ -155,10 +157,11 @@ impl LogPosition {
         Some(matched_to)
     }
 
-    /// Offset to read from, if the subscription lags and has used up what was read.
+    /// Offset to read from, if the subscription lags and has used up half of what was read.
     pub(super) fn start_read(&mut self, fan_out_offset: Offset) -> Option<Offset> {
         let CatchUp::Lagging(backlog) = &mut self.catch_up else { return None };
-        if !backlog.read_ahead.is_empty() || backlog.reading || backlog.end >= fan_out_offset {
+        if backlog.read_ahead.len() > backlog.prefetch_at || backlog.reading || backlog.end >= fan_out_offset
+        {
             return None;
         }
         backlog.reading = true;
@@ -175,7 +178,12 @@ impl LogPosition {
         );
         backlog.reading = false;
         backlog.end = end;
-        backlog.read_ahead = events.into();
+        backlog.prefetch_at = events.len() / 2;
+        backlog.read_ahead.extend(events);
+    }
+
+    pub(super) fn has_read_ahead(&self) -> bool {
+        self.backlog().is_some_and(|backlog| !backlog.read_ahead.is_empty())
     }
 
     pub(super) fn next_read_ahead(&mut self) -> Option<BufferedEvent> {
@@ -237,7 +245,7 @@ impl LogPosition {
 
 impl Backlog {
     fn at(offset: Offset, append_time: Option<Timestamp>) -> Self {
-        Self { read_ahead: VecDeque::new(), end: offset, reading: false, append_time }
+        Self { read_ahead: VecDeque::new(), end: offset, reading: false, prefetch_at: 0, append_time }
     }
 
     fn next(&self) -> Offset {
