@@ -53,6 +53,15 @@ pub enum ClusterCommand {
     },
     /// Turn on what a new version brings, when every node runs that version; there is no way back
     Upgrade,
+    /// Shut a stopped node out for good; its place stays open for an empty node
+    #[command(
+        after_help = "Refused while the node runs, or if the others are no quorum. Until an empty node starts at its address, or \
+        `replace` names another, the cluster survives no further failure."
+    )]
+    Remove {
+        /// The node: its number, or the address of its peer port
+        node: String,
+    },
     /// Let an empty node take the place of one whose data is lost, and wait until it has a copy of everything
     #[command(
         after_help = "Start the new node with an empty data directory and the lost one's settings, before or after \
@@ -78,6 +87,7 @@ pub(crate) async fn run(command: ClusterCommand, session: &Session) -> Result<()
             session.output.list(&cluster.partitions.iter().map(PartitionLine).collect::<Vec<_>>())
         }
         ClusterCommand::Drain { node, no_wait } => drain(&node, !no_wait, session).await,
+        ClusterCommand::Remove { node } => remove(&node, session).await,
         ClusterCommand::Upgrade => upgrade(session).await,
         ClusterCommand::Undrain { node } => undrain(&node, session).await,
         ClusterCommand::TransferLeader { partition, to } => transfer_leader(partition, &to, session).await,
@@ -211,6 +221,17 @@ fn still_leads(id: u64, cluster: &GetClusterResponse) -> Option<String> {
         told += "; no other node that is not drained is up: start one";
     }
     Some(told)
+}
+
+/// The first half of a replacement: three nodes are the least that a cluster has.
+async fn remove(node: &str, session: &Session) -> Result<(), Failure> {
+    let id = node_id(node, &get(session).await?)?;
+    let place = replace(id, String::new(), session).await?;
+    let told = format!(
+        "node {id} is refused from now on; both others are needed until an empty node starts at {}",
+        place.address
+    );
+    ended(session, OutputFields::new().with("removed", &id).with("expected", &place.id), &told)
 }
 
 async fn replace(id: u64, address: String, session: &Session) -> Result<ClusterNode, Failure> {
