@@ -60,6 +60,7 @@ class Features(unittest.TestCase):
         self.fanfare("subscription", "update", subscription, "--sink", new_sink, "--drain-old-sink")
         self.publish("c")
         self.node.fail_over()
+        eventually(lambda: self.fanfare("subscription", "stats", subscription)["firstLossTime"])
         self.fanfare("subscription", "resume", subscription)
         self.assertEqual([self.received(sink, subscription, 3) for sink in (old, new)], [["a", "b"], ["c"]])
         self.fanfare("subscription", "seek", subscription, "--from", "earliest")

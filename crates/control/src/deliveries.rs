@@ -43,11 +43,21 @@ impl<'a> DeliveryControl<'a> {
         Ok(self.control.delivery.stats(tenant.account(), id)?.ok_or_else(unknown)?)
     }
 
-    /// All stats that [`Self::stats`] answers, by the id of the subscription.
+    /// As [`Self::stats`], with the time to loss also where this node does not lead.
+    ///
+    /// # Errors
+    /// As [`Self::stats`].
+    pub async fn timed_stats(&self, tenant: Tenant, id: &str) -> Result<SubscriptionStats, ControlError> {
+        let mut stats = self.stats(tenant, id)?;
+        stats.read_times(&self.control.delivery, parse_id("id", id)?).await;
+        Ok(stats)
+    }
+
+    /// All stats that [`Self::timed_stats`] answers, by the id of the subscription.
     ///
     /// # Errors
     /// If a partition of the account is damaged or on another node.
-    pub fn list_stats(
+    pub async fn list_stats(
         &self,
         tenant: Tenant,
         request: &ListRequest<SubscriptionId>,
@@ -60,8 +70,10 @@ impl<'a> DeliveryControl<'a> {
             if found.len() > request.limit {
                 break;
             }
-            let stats = self.control.delivery.stats(tenant.account(), *id)?;
-            found.extend(stats.map(|stats| (*id, (*id, stats))));
+            if let Some(mut stats) = self.control.delivery.stats(tenant.account(), *id)? {
+                stats.read_times(&self.control.delivery, *id).await;
+                found.push((*id, (*id, stats)));
+            }
         }
         Ok(request.page(found.into_iter()))
     }

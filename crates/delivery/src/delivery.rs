@@ -67,7 +67,7 @@ pub enum ReconcileError {
 #[derive(Clone)]
 pub struct Delivery {
     pub(crate) context: Arc<DeliveryContext>,
-    directory: Directory,
+    pub(crate) directory: Directory,
     slots: watch::Receiver<Arc<Slots>>,
     tasks: TaskTracker,
     cancel: CancellationToken,

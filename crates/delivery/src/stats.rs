@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use fanfare_model::{AccountId, Offset, Subscription, SubscriptionId, Timestamp};
-use fanfare_partition::{Counters, OutageReason, Outcome, Partition, Reason, SubscriptionCounters};
+use fanfare_model::{AccountId, Offset, PartitionId, Subscription, SubscriptionId, Timestamp};
+use fanfare_partition::{
+    AccountFilter, Counters, OutageReason, Outcome, Partition, Reason, Role, SubscriptionCounters,
+};
 
-use crate::{judgement::Outage, leader::PartitionSlot};
+use crate::{Delivery, judgement::Outage, leader::PartitionSlot};
 
 /// State of a subscription's deliveries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -78,7 +80,30 @@ pub struct SubscriptionStats {
     pub partitions: Vec<(u16, u64, u64, Offset)>,
 }
 
+impl Timestamps {
+    fn add_pending(&mut self, partition: &Partition, append_time: Timestamp) {
+        self.oldest_pending = earliest(self.oldest_pending, Some(append_time));
+        let loss = partition
+            .retention_ms()
+            .map(|retention_ms| Timestamp(append_time.0.saturating_add(retention_ms)));
+        self.first_loss = earliest(self.first_loss, loss);
+    }
+}
+
 impl SubscriptionStats {
+    /// Adds the time to loss in partitions that other nodes lead, by one read of the log at each cursor. A log that cannot be read
+    /// adds none.
+    pub async fn read_times(&mut self, delivery: &Delivery, subscription: SubscriptionId) {
+        for &(index, ..) in self.partitions.iter().filter(|(_, _, pending, _)| *pending > 0) {
+            if let Ok(partition) = delivery.directory.local(PartitionId::events(index))
+                && matches!(*partition.role().borrow(), Role::Follower { .. })
+                && let Some(append_time) = time_at_cursor(&partition, subscription).await
+            {
+                self.times.add_pending(&partition, append_time);
+            }
+        }
+    }
+
     /// Adds one partition's part; `now_ms` is monotonic.
     pub(crate) fn add(
         &mut self,
@@ -108,10 +133,7 @@ impl SubscriptionStats {
         self.partitions.push((index, counters.matched, counters.pending(), frontier));
         let now = Now { time: slot.partition.now(), monotonic_ms: now_ms };
         if let Some(oldest) = machine.oldest_append_time() {
-            self.times.oldest_pending = earliest(self.times.oldest_pending, Some(oldest));
-            let retention_ms = slot.partition.retention_ms();
-            let loss = retention_ms.map(|retention_ms| Timestamp(oldest.0.saturating_add(retention_ms)));
-            self.times.first_loss = earliest(self.times.first_loss, loss);
+            self.times.add_pending(&slot.partition, oldest);
         }
         self.parked_keys += u32::try_from(machine.parked_keys()).unwrap_or(u32::MAX);
         if let Some(sink) = &locked.sink {
@@ -203,6 +225,14 @@ impl SubscriptionStats {
             }
         }
     }
+}
+
+async fn time_at_cursor(partition: &Partition, subscription: SubscriptionId) -> Option<Timestamp> {
+    let cursor = partition.progress(subscription)?.1?;
+    let oldest =
+        cursor.parked.iter().map(|parked| parked.from).chain(cursor.window).fold(cursor.read_to, Offset::min);
+    let chunk = partition.read(oldest, AccountFilter::All, 1).await.ok()?;
+    Some(chunk.batches.first()?.events().next()?.append_time)
 }
 
 fn earliest(one: Option<Timestamp>, other: Option<Timestamp>) -> Option<Timestamp> {

@@ -186,6 +186,7 @@ pub(super) fn oldest_age(stats: &v1::SubscriptionStats, now: Timestamp) -> Optio
 pub(super) fn promise(stats: &v1::SubscriptionStats, now: Timestamp) -> String {
     let loss = stats.first_loss_time.as_ref();
     match millis_until(loss, now) {
+        None if stats.pending > 0 => "they are kept for as long as the retention lasts".to_owned(),
         None => "nothing is pending".to_owned(),
         Some(..=0) => {
             "the oldest events exceed the retention: they become dead letters and leave the log".to_owned()

@@ -12,7 +12,7 @@ pub(super) async fn get(
 ) -> Result<v1::SubscriptionStats, Problem> {
     let deliveries = DeliveryControl::new(control);
     deliveries.ensure_linearizable(tenant).await?;
-    message(control, tenant, id, deliveries.stats(tenant, id)?)
+    message(control, tenant, id, deliveries.timed_stats(tenant, id).await?)
 }
 
 pub(super) async fn list(
@@ -24,7 +24,7 @@ pub(super) async fn list(
     let page = list.request(request.page_size, &request.page_token)?;
     let deliveries = DeliveryControl::new(control);
     deliveries.ensure_linearizable(tenant).await?;
-    let listed = deliveries.list_stats(tenant, &page)?;
+    let listed = deliveries.list_stats(tenant, &page).await?;
     let stats = listed.items.into_iter().map(|(id, stats)| {
         let message = message(control, tenant, &id.to_string(), stats)?;
         Ok(v1::SubscriptionStats { partitions: Vec::new(), ..message })
