@@ -97,6 +97,7 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
     };
     let lives = async {
         kill_again_and_again(plan, &mut node, &accounts, &receivers).await?;
+        reach(&accounts, plan.events * ACCOUNTS).await?;
         wait_for_refused(plan, &accounts).await
     };
     let events = async {
@@ -189,18 +190,28 @@ async fn kill_again_and_again(
     receivers: &Receivers,
 ) -> anyhow::Result<()> {
     for events in &plan.kills {
-        eventually("acknowledgements before a kill", DEADLINE, async || {
-            let acknowledged: usize = accounts.iter().map(|account| account.published.count()).sum();
-            ensure!(acknowledged >= *events, "{acknowledged} of {events}");
-            Ok(())
-        })
-        .await?;
+        reach(accounts, *events).await?;
         node.kill_after(Duration::from_millis(plan.dice.below(KILL_DELAY_MS))).await?;
         receivers.begin_life().await?;
         node.restart().await?;
         for account in accounts {
             account.clients.send_replace(connect(node, &account.key).await?);
         }
+    }
+    Ok(())
+}
+
+/// Waits until so many events are acknowledged. The deadline is for the next one: a long run has minutes between two kills.
+async fn reach(accounts: &[Account], events: usize) -> anyhow::Result<()> {
+    let acknowledged = || accounts.iter().map(|account| account.published.count()).sum::<usize>();
+    while let before = acknowledged()
+        && before < events
+    {
+        eventually("a further acknowledgement", DEADLINE, async || {
+            ensure!(acknowledged() > before, "{before} of {events}");
+            Ok(())
+        })
+        .await?;
     }
     Ok(())
 }
