@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use fanfare_testkit::eventually;
 use fanfare_tests::{machine::Machine, node::Node};
-use tokio::time::timeout;
 
 use crate::cluster::Cluster;
 
@@ -14,8 +13,6 @@ const STALLED: Duration = Duration::from_secs(2);
 /// A node gives its disk up after 10 s.
 const HUNG: Duration = Duration::from_secs(12);
 const SLOW: Duration = Duration::from_secs(6);
-/// A process that has not ended so long after its disk failed is held by the kernel.
-const STUCK: Duration = Duration::from_secs(3);
 /// Exit code of a node whose disk failed.
 const DISK_FAILED: i32 = 74;
 
@@ -23,15 +20,9 @@ const DISK_FAILED: i32 = 74;
 pub(crate) async fn fail_sync(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
     let machine = &mut cluster.machines[target];
     machine.volume.fail_writes()?;
-    let status = if let Ok(ended) = timeout(STUCK, machine.node.ended()).await {
-        ended?
-    } else {
-        // ext4 takes a block beyond the device's end for a lack of memory, and may ask for it again for ever, in a thread that
-        // nothing kills.
-        machine.volume.take_writes()?;
-        machine.node.ended().await?
-    };
+    let status = machine.node.ended().await?;
     machine.volume.unmount().await?;
+    machine.volume.take_writes()?;
     cluster.go_on(AWAY).await?;
     let machine = &mut cluster.machines[target];
     machine.volume.mount()?;

@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod dice;
 pub mod disk;
 pub mod ledger;
+#[cfg(target_os = "linux")]
 pub mod machine;
 pub mod node;
 pub mod receiver;

@@ -21,8 +21,7 @@ pub const HOST: Ipv4Addr = Ipv4Addr::new(10, 83, 0, 254);
 const IS_INSIDE: &str = "FANFARE_TESTS_INSIDE";
 const NAMESPACES: [&str; 9] =
     ["--net", "--mount", "--propagation", "private", "--pid", "--fork", "--kill-child", "--mount-proc", "--"];
-/// Images of the disks are in memory: a sync costs the same whatever else the real disk has to do.
-const IMAGES: &str = "/run/images";
+const MOUNT_POINTS: &str = "/run/disks";
 
 /// A node, its disk and its network.
 pub struct Machine {
@@ -84,7 +83,7 @@ impl Machine {
     pub async fn start_three(disk_bytes: u64, settings: &[(&str, &str)]) -> anyhow::Result<Vec<Self>> {
         ensure!(is_isolated(), "machines are made in namespaces of their own only");
         run("mount", &["-t", "tmpfs", "tmpfs", "/run"])?;
-        std::fs::create_dir(IMAGES)?;
+        std::fs::create_dir(MOUNT_POINTS)?;
         run("ip", &["link", "set", "lo", "up"])?;
         run("ip", &["link", "add", "lan", "type", "bridge"])?;
         run("ip", &["address", "add", &format!("{HOST}/24"), "dev", "lan"])?;
@@ -95,7 +94,7 @@ impl Machine {
             let (peers, addresses) = (&peers, &addresses);
             async move {
                 let network = join_network(number)?;
-                let volume = Volume::create(&format!("{IMAGES}/{number}"), disk_bytes)?;
+                let volume = Volume::create(format!("{MOUNT_POINTS}/{number}").into(), disk_bytes)?;
                 let grpc = format!("{}:7070", address(number));
                 let admin = format!("{}:7072", address(number));
                 let own = &addresses[usize::from(number) - 1];

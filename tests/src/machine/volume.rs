@@ -1,18 +1,22 @@
 //! A file system of its own on a loop device, whose power, syncs, room and speed can fail.
 
 use std::{
-    env, fs,
+    env,
+    fs::{self, File},
+    os::fd::AsRawFd,
     path::{Path, PathBuf},
+    process,
     time::Duration,
 };
 
 use anyhow::{Context, ensure};
 use fanfare_testkit::eventually;
+use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 use tokio::time::sleep;
 
 use super::run;
 
-const IOCTL: &str = include_str!("ioctl.py");
+const SHUTDOWN: &str = include_str!("shutdown.py");
 /// Written and never synced before the power goes.
 const UNSYNCED: &str = "unsynced";
 const BALLAST: &str = "ballast";
@@ -26,9 +30,12 @@ const BETWEEN: Duration = Duration::from_millis(20);
 
 /// A mounted file system: ext4, or the one that `FANFARE_FAULTS_FILESYSTEM` names.
 pub struct Volume {
-    image: String,
+    image: Image,
     mount_point: PathBuf,
 }
+
+/// The bytes of a disk, in memory: a sync costs the same whatever else the real disk has to do.
+struct Image(File);
 
 /// A file system that takes no write until this is dropped.
 struct Frozen<'a>(&'a Volume);
@@ -38,11 +45,10 @@ impl Volume {
     ///
     /// # Errors
     /// If the machine lacks loop devices or the program that makes the file system.
-    pub(super) fn create(image: &str, bytes: u64) -> anyhow::Result<Self> {
-        let mount_point = PathBuf::from(format!("{image}.mounted"));
+    pub(super) fn create(mount_point: PathBuf, bytes: u64) -> anyhow::Result<Self> {
         fs::create_dir(&mount_point)?;
-        fs::File::create(image)?.set_len(bytes)?;
-        let volume = Self { image: image.to_owned(), mount_point };
+        let volume = Self { image: Image::new()?, mount_point };
+        volume.image.0.set_len(bytes)?;
         volume.format()?;
         Ok(volume)
     }
@@ -63,14 +69,14 @@ impl Volume {
             "xfs" => &["-q", "-f"],
             _ => anyhow::bail!("FANFARE_FAULTS_FILESYSTEM={kind}: ext4 and xfs can lose their power"),
         };
-        run(&format!("mkfs.{kind}"), &[options, &[&self.image]].concat())?;
+        run(&format!("mkfs.{kind}"), &[options, &[&self.image.path()]].concat())?;
         self.mount()
     }
 
     /// # Errors
     /// If the file system is beyond recovery.
     pub fn mount(&self) -> anyhow::Result<()> {
-        run("mount", &["-o", "loop", &self.image, self.text()]).map(drop)
+        run("mount", &["-o", "loop", &self.image.path(), self.text()]).map(drop)
     }
 
     /// Every process on it must have ended.
@@ -95,7 +101,7 @@ impl Volume {
     /// # Errors
     /// If a file system cannot do that.
     pub fn cut_power(volumes: &[&Self]) -> anyhow::Result<()> {
-        let mut arguments = vec!["-c", IOCTL, "shutdown"];
+        let mut arguments = vec!["-c", SHUTDOWN];
         for volume in volumes {
             fs::write(volume.mount_point.join(UNSYNCED), UNSYNCED.repeat(1000))?;
             arguments.push(volume.text());
@@ -113,26 +119,24 @@ impl Volume {
         !is_there
     }
 
-    /// Every write that reaches the disk fails until the next mount, and so does the sync that waits for it.
+    /// Every write that reaches the disk fails with EIO until [`Self::take_writes`], and so does the sync that waits for it.
     ///
     /// # Errors
-    /// If this is no loop device.
+    /// If the kernel cannot seal the image.
     pub fn fail_writes(&self) -> anyhow::Result<()> {
-        self.limit_size("4096")
+        // A smaller device would not do: ext4 takes a block beyond the end for a lack of memory, and its sync waits for ever.
+        Ok(fcntl_add_seals(&self.image.0, SealFlags::FUTURE_WRITE)?)
     }
 
-    /// Ends [`Self::fail_writes`] without a mount.
+    /// Ends [`Self::fail_writes`] of a file system that is not mounted. A seal is for ever, so the image is copied.
     ///
     /// # Errors
-    /// If this is no loop device.
-    pub fn take_writes(&self) -> anyhow::Result<()> {
-        self.limit_size("0")
-    }
-
-    /// 0 is no limit.
-    fn limit_size(&self, bytes: &str) -> anyhow::Result<()> {
-        let device = run("findmnt", &["--noheadings", "--output", "SOURCE", "--mountpoint", self.text()])?;
-        run("python3", &["-c", IOCTL, "size", &device, bytes]).map(drop)
+    /// If memory is short.
+    pub fn take_writes(&mut self) -> anyhow::Result<()> {
+        let copy = Image::new()?;
+        run("cp", &["--sparse=always", &self.image.path(), &copy.path()])?;
+        self.image = copy;
+        Ok(())
     }
 
     /// Leaves room for so many bytes.
@@ -163,7 +167,7 @@ impl Volume {
     pub fn make_room(&self) -> anyhow::Result<()> {
         fs::remove_file(self.mount_point.join(BALLAST))?;
         // Or the next loss of power would bring the file back.
-        Ok(fs::File::open(&self.mount_point)?.sync_all()?)
+        Ok(File::open(&self.mount_point)?.sync_all()?)
     }
 
     /// Takes no write for so long.
@@ -187,6 +191,17 @@ impl Volume {
             sleep(BETWEEN).await;
         }
         Ok(())
+    }
+}
+
+impl Image {
+    fn new() -> anyhow::Result<Self> {
+        Ok(Self(memfd_create("image", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?.into()))
+    }
+
+    /// The path by which other programs open the image.
+    fn path(&self) -> String {
+        format!("/proc/{}/fd/{}", process::id(), self.0.as_raw_fd())
     }
 }
 
