@@ -66,6 +66,7 @@ async fn open(store: &Store) -> Partition {
         dedup_window_ms: 600_000,
         checkpoint_interval_ms: 5_000,
         quota: None,
+        labels: None,
     };
     // The dedup window is so small that next to nothing is found in memory.
     let limits =

@@ -202,6 +202,7 @@ fn streams(retention: Retention) -> Vec<StreamOptions> {
         dedup_window_ms: retention.dedup_window_ms(),
         checkpoint_interval_ms: 300,
         quota: None,
+        labels: None,
     };
     let quota = Some(Quota::Limit { account_bytes_max: 32 << 20, stream_bytes_max: 64 << 20 });
     let dead_letters = PartitionOptions { retention_bytes: u64::MAX, quota, ..events };

@@ -74,7 +74,7 @@ pub struct AttemptedEvent {
     pub append_time: Timestamp,
 }
 
-/// As [`Outcome`], of a request that was made.
+/// As [`Outcome`], of a request that was made. The order of the variants is stored in indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AttemptOutcome {

@@ -10,13 +10,15 @@ mod writer;
 mod attempts;
 mod error_event;
 mod errors;
+mod labels;
 mod record;
 
 pub use self::{
     attempts::{AttemptBudget, AttemptOutcome, AttemptRecord, AttemptedEvent, DeliveryRoute, SinkRequest},
     errors::{ErrorCode, ErrorRecord},
+    labels::{AttemptFilter, labels_of},
     reader::{ActivityError, ActivityPage, ActivityQuery, ActivityReader},
-    record::ActivityRecord,
+    record::{ActivityRecord, RecordFilter},
     recorder::Recorder,
     writer::{ActivityWriter, audit_request},
 };

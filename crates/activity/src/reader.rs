@@ -1,16 +1,19 @@
 //! Lists of records, the newest first. A page looks through a limited part of its stream, so no call costs more than another.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use fanfare_catalog::{Catalog, View};
 use fanfare_cluster::{Directory, RouteError};
-use fanfare_model::{AccountId, KeyHash, Offset, Stream, Timestamp};
-use fanfare_partition::{BackwardRead, ReadError, read_backwards};
+use fanfare_model::{AccountId, Offset, Stream, Timestamp};
+use fanfare_partition::{BackwardRead, Partition, ReadError, read_backwards};
 use tokio::time::timeout;
 
-use crate::record::{self, ActivityRecord};
+use crate::{
+    labels::{LATE, USUAL_LAG_MS},
+    record::{self, ActivityRecord, RecordFilter},
+};
 
-/// Reads for one page: about 4 MiB of the log.
+/// Reads for one page: 4 to 12 MiB of the log.
 const READS_MAX: usize = 8;
 /// Size at which a page takes no further record.
 const PAGE_BYTES: usize = 1 << 20;
@@ -29,8 +32,6 @@ pub struct ActivityReader<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct ActivityQuery {
     pub account: AccountId,
-    /// Only attempts of the events whose id has this hash.
-    pub event: Option<KeyHash>,
     /// Inclusive.
     pub from: Option<Timestamp>,
     pub before: Option<Timestamp>,
@@ -61,57 +62,22 @@ pub enum ActivityError {
 }
 
 impl ActivityReader<'_> {
-    /// One page of the records that `is_chosen`.
+    /// One page of the records that the filter chooses.
     ///
     /// # Errors
     /// If the stream is not there or cannot be read, or a record cannot be decoded.
     pub async fn list<R: ActivityRecord>(
         &self,
         query: ActivityQuery,
-        is_chosen: impl Fn(&R) -> bool,
+        filter: impl RecordFilter<R>,
     ) -> Result<ActivityPage<R>, ActivityError> {
-        let ActivityQuery { account, event, from, before, end, limit } = query;
         if self.catalog.view().cluster.format_version < R::STREAM.format_version() {
             return Err(ActivityError::NotKept);
         }
-        if R::STREAM == Stream::Audit && end.is_none() {
-            self.wait_for_audit(account).await;
+        if R::STREAM == Stream::Audit && query.end.is_none() {
+            self.wait_for_audit(query.account).await;
         }
-        let partition = self.directory.recovered(R::PARTITION).await?;
-        let mut next = Some(match (end, before) {
-            (Some(end), _) => end,
-            // An audit record may wait for its append for any time.
-            (None, Some(before)) if R::STREAM != Stream::Audit => {
-                partition.offset_at(Timestamp(before.0.saturating_add(APPEND_LAG_MS))).await?
-            }
-            (None, _) => Offset(u64::MAX),
-        });
-        let times = from.unwrap_or_default()..before.unwrap_or(Timestamp(u64::MAX));
-        let (mut records, mut size_bytes) = (Vec::new(), 0);
-        for _ in 0..READS_MAX {
-            let Some(end) = next else { break };
-            let chunk = read_backwards(&partition, BackwardRead { account, key: event, end }).await?;
-            for stored in chunk.events {
-                if times.start.millis_since(stored.append_time) > APPEND_LAG_MS {
-                    return Ok(ActivityPage { records, next: None });
-                }
-                let offsets = stored.offset..stored.offset.plus(1);
-                let Some(record) = record::decode::<R>(&stored.bytes) else {
-                    let detail = "a record is not of this program's format".to_owned();
-                    return Err(ReadError::DataLoss { partition: R::PARTITION, detail, offsets }.into());
-                };
-                if !times.contains(&record.time()) || !is_chosen(&record) {
-                    continue;
-                }
-                if records.len() == limit || size_bytes >= PAGE_BYTES {
-                    return Ok(ActivityPage { records, next: Some(offsets.end) });
-                }
-                size_bytes += stored.bytes.len();
-                records.push(record);
-            }
-            next = chunk.next;
-        }
-        Ok(ActivityPage { records, next })
+        Ok(page(&self.directory.recovered(R::PARTITION).await?, query, filter).await?)
     }
 
     /// Lets a list show the changes that were acknowledged before it. A log that is full is shown as it is.
@@ -124,3 +90,59 @@ impl ActivityReader<'_> {
         drop(timeout(AUDIT_WAIT, self.catalog.watch().wait_for(|view| is_written(view))).await);
     }
 }
+
+async fn page<R: ActivityRecord>(
+    partition: &Partition,
+    query: ActivityQuery,
+    filter: impl RecordFilter<R>,
+) -> Result<ActivityPage<R>, ReadError> {
+    let ActivityQuery { account, from, before, end, limit } = query;
+    // An audit record may wait for its append for any time.
+    let appended_before = before.filter(|_| R::STREAM != Stream::Audit);
+    let possible = offsets_within(partition, from, appended_before, APPEND_LAG_MS).await?;
+    let usual = offsets_within(partition, from, appended_before, USUAL_LAG_MS).await?;
+    let parts = [(usual.end, Some(LATE)), (usual.start, filter.label()), (possible.start, Some(LATE))];
+    let times = from.unwrap_or_default()..before.unwrap_or(Timestamp(u64::MAX));
+    let (mut end, mut records, mut size_bytes) = (end.unwrap_or(possible.end), Vec::new(), 0);
+    for _ in 0..READS_MAX {
+        let Some((start, label)) = parts.into_iter().find(|(start, _)| *start < end) else { break };
+        let chunk = read_backwards(partition, BackwardRead { account, label, start, end }).await?;
+        for stored in chunk.events.iter().filter(|stored| !filter.skips(stored, &times)) {
+            let offsets = stored.offset..stored.offset.plus(1);
+            let Some(record) = record::decode::<R>(&stored.bytes) else {
+                let detail = "a record is not of this program's format".to_owned();
+                return Err(ReadError::DataLoss { partition: R::PARTITION, detail, offsets });
+            };
+            if !times.contains(&record.time()) || !filter.chooses(&record) {
+                continue;
+            }
+            if records.len() == limit || size_bytes >= PAGE_BYTES {
+                return Ok(ActivityPage { records, next: Some(offsets.end) });
+            }
+            size_bytes += stored.bytes.len();
+            records.push(record);
+        }
+        end = chunk.next.unwrap_or(start);
+    }
+    Ok(ActivityPage { records, next: (possible.start < end).then_some(end) })
+}
+
+/// The records that were appended between two times, or up to `lag_ms` outside them.
+async fn offsets_within(
+    partition: &Partition,
+    from: Option<Timestamp>,
+    before: Option<Timestamp>,
+    lag_ms: u64,
+) -> Result<Range<Offset>, ReadError> {
+    let mut offsets = Offset::ZERO..Offset(u64::MAX);
+    if let Some(from) = from {
+        offsets.start = partition.offset_at(Timestamp(from.0.saturating_sub(lag_ms))).await?;
+    }
+    if let Some(before) = before {
+        offsets.end = partition.offset_at(Timestamp(before.0.saturating_add(lag_ms))).await?;
+    }
+    Ok(offsets)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,7 +1,10 @@
 //! The stored form of a record: one byte of version, and JSON. The log's frames give length and checksum.
 
+use std::ops::Range;
+
 use fanfare_catalog::AuditRecord;
-use fanfare_model::{PartitionId, Stream, Timestamp};
+use fanfare_model::{KeyHash, PartitionId, Stream, Timestamp};
+use fanfare_partition::StoredEvent;
 use serde::{Serialize, de::DeserializeOwned};
 
 const VERSION: u8 = 1;
@@ -13,6 +16,28 @@ pub trait ActivityRecord: Serialize + DeserializeOwned {
     const PARTITION: PartitionId = PartitionId { stream: Self::STREAM, index: 0 };
 
     fn time(&self) -> Timestamp;
+}
+
+/// Chooses records in three steps, the cheapest first. A closure is the last step alone.
+pub trait RecordFilter<R> {
+    /// A label that every chosen record has.
+    fn label(&self) -> Option<KeyHash> {
+        None
+    }
+
+    /// True if the record need not be decoded.
+    fn skips(&self, _stored: &StoredEvent, _times: &Range<Timestamp>) -> bool {
+        false
+    }
+
+    /// The verdict on a record that was not skipped.
+    fn chooses(&self, record: &R) -> bool;
+}
+
+impl<R, F: Fn(&R) -> bool> RecordFilter<R> for F {
+    fn chooses(&self, record: &R) -> bool {
+        self(record)
+    }
 }
 
 impl ActivityRecord for AuditRecord {
@@ -32,7 +57,11 @@ pub(crate) fn encode(record: &impl ActivityRecord) -> Vec<u8> {
 
 /// None of bytes that are no record of this version.
 pub(crate) fn decode<R: ActivityRecord>(bytes: &[u8]) -> Option<R> {
-    serde_json::from_slice(bytes.strip_prefix(&[VERSION])?).ok()
+    serde_json::from_slice(json(bytes)?).ok()
+}
+
+pub(crate) fn json(bytes: &[u8]) -> Option<&[u8]> {
+    bytes.strip_prefix(&[VERSION])
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! An account's logs: attempts, errors, audit. Records outlive the objects that they name.
 
 use fanfare_activity::{
-    ActivityError, ActivityQuery, ActivityRecord, AttemptOutcome, AttemptRecord, ErrorRecord,
+    ActivityError, ActivityQuery, ActivityRecord, AttemptFilter, AttemptOutcome, AttemptRecord, ErrorRecord,
+    RecordFilter,
 };
 use fanfare_catalog::{AuditRecord, Tenant};
 use fanfare_delivery::{EventStatus, event_status};
-use fanfare_model::{EventIdHash, KeyHash, Offset, SinkId, SubscriptionId, Timestamp};
+use fanfare_model::{EventIdHash, Offset, SinkId, SubscriptionId, Timestamp};
 
 use crate::{
     control::{Control, parse_id},
@@ -60,18 +61,13 @@ impl ActivityList<'_> {
         event_id: Option<&str>,
         outcomes: &[AttemptOutcome],
     ) -> Result<Listed<AttemptRecord, u64>, ControlError> {
-        let is_chosen = |attempt: &AttemptRecord| {
-            route.takes(attempt.subscription, attempt.sink)
-                && event_id.is_none_or(|id| id == attempt.event.id)
-                && (outcomes.is_empty() || outcomes.contains(&attempt.outcome))
-        };
-        self.read(event_id.map(KeyHash::of), is_chosen).await
+        self.read(AttemptFilter::new(route.subscription, route.sink, event_id, outcomes)).await
     }
 
     /// # Errors
     /// If the log cannot be read here.
     pub async fn errors(self, route: RouteFilter) -> Result<Listed<ErrorRecord, u64>, ControlError> {
-        self.read(None, |error: &ErrorRecord| route.takes(error.subscription, error.sink)).await
+        self.read(|error: &ErrorRecord| route.takes(error.subscription, error.sink)).await
     }
 
     /// Changes of the object with this id or name, and those that were made with it, if it is a key.
@@ -80,7 +76,7 @@ impl ActivityList<'_> {
     /// If the log cannot be read here.
     pub async fn audit(self, name: Option<&str>) -> Result<Listed<AuditRecord, u64>, ControlError> {
         let key = name.and_then(|name| name.parse().ok());
-        self.read(None, |change: &AuditRecord| {
+        self.read(|change: &AuditRecord| {
             name.is_none_or(|name| name == change.name) || key == Some(change.actor.key)
         })
         .await
@@ -88,13 +84,11 @@ impl ActivityList<'_> {
 
     async fn read<R: ActivityRecord>(
         self,
-        event: Option<KeyHash>,
-        is_chosen: impl Fn(&R) -> bool,
+        filter: impl RecordFilter<R>,
     ) -> Result<Listed<R, u64>, ControlError> {
         let Self { control, tenant, from, before, page: ListRequest { after, limit } } = self;
-        let query =
-            ActivityQuery { account: tenant.account(), event, from, before, end: after.map(Offset), limit };
-        match control.delivery.activity().list(query, is_chosen).await {
+        let query = ActivityQuery { account: tenant.account(), from, before, end: after.map(Offset), limit };
+        match control.delivery.activity().list(query, filter).await {
             Ok(page) => Ok(Listed { items: page.records, next: page.next.map(|next| next.0) }),
             Err(error @ ActivityError::NotKept) => Err(FieldViolation::new("log", error.to_string()).into()),
             Err(ActivityError::Route(elsewhere)) => Err(elsewhere.into()),

@@ -323,6 +323,7 @@ async fn open_partition(id: PartitionId, host: &Host, rates: &AppendLimits, task
         dedup_window_ms: 600_000,
         checkpoint_interval_ms: 1000,
         quota: None,
+        labels: fanfare_activity::labels_of(id.stream),
     };
     let limits =
         MemoryLimits { dedup_bytes_max: 8 << 20, queue_bytes_max: 64 << 20, read_cache_bytes_max: 16 << 20 };

@@ -2,21 +2,40 @@
 //! files, so a change needs another version. A key only leads to candidate entries; the reader checks the entry.
 
 use fanfare_log::{Frame, IndexKey, IndexKeys};
-use fanfare_model::{AccountId, EventIdHash, KeyHash, Stream};
+use fanfare_model::{AccountId, EventIdHash, KeyHash};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    RecordHeader,
+    StoredBatch,
     entry::{self, Entry},
 };
 
-/// Attempts are found by their key, which all attempts of one event share; anything else by its identity.
-pub(crate) fn of_stream(stream: Stream) -> IndexKeys {
-    IndexKeys { version: 1, keys_of: if stream == Stream::Attempts { keys_of_attempts } else { keys_of } }
+/// The words by which records of a stream are found, in place of their identities. Pure.
+pub trait RecordLabels {
+    /// Rises with each change of [`Self::of`], which has the stored indexes built again. Above 1, which is that of identities.
+    const VERSION: u32;
+
+    /// Hashes of the labels of all records; none if a record cannot be read.
+    fn of(batch: &StoredBatch) -> Option<Vec<KeyHash>>;
 }
 
-pub(crate) fn attempt_key(account: AccountId, key: KeyHash) -> IndexKey {
-    event_key(account, EventIdHash(key.0.into()))
+/// An index by [`RecordLabels`].
+#[derive(Clone, Copy, Debug)]
+pub struct LabelIndex(IndexKeys);
+
+impl LabelIndex {
+    #[must_use]
+    pub const fn of<L: RecordLabels>() -> Self {
+        Self(IndexKeys { version: L::VERSION, keys_of: label_keys_of::<L> })
+    }
+}
+
+pub(crate) fn of(labels: Option<LabelIndex>) -> IndexKeys {
+    labels.map_or(IndexKeys { version: 1, keys_of }, |LabelIndex(keys)| keys)
+}
+
+pub(crate) fn label_key(account: AccountId, label: KeyHash) -> IndexKey {
+    event_key(account, EventIdHash(label.0.into()))
 }
 
 pub(crate) fn account_key(account: AccountId) -> IndexKey {
@@ -30,15 +49,21 @@ pub(crate) fn event_key(account: AccountId, id: EventIdHash) -> IndexKey {
     IndexKey(xxh3_64(&bytes))
 }
 
+fn label_keys_of<L: RecordLabels>(frame: &Frame, keys: &mut Vec<IndexKey>) {
+    if frame.header.kind != entry::KIND {
+        return;
+    }
+    let Ok(batches) = entry::stored_batches(frame, None) else { return keys.push(IndexKey::ANY) };
+    for batch in batches {
+        let Some(labels) = L::of(&batch) else { return keys.push(IndexKey::ANY) };
+        keys.push(account_key(batch.account));
+        keys.extend(labels.into_iter().map(|label| label_key(batch.account, label)));
+    }
+    keys.sort_unstable();
+    keys.dedup();
+}
+
 fn keys_of(frame: &Frame, keys: &mut Vec<IndexKey>) {
-    collect(frame, keys, |account, record| event_key(account, record.id));
-}
-
-fn keys_of_attempts(frame: &Frame, keys: &mut Vec<IndexKey>) {
-    collect(frame, keys, |account, record| attempt_key(account, record.key));
-}
-
-fn collect(frame: &Frame, keys: &mut Vec<IndexKey>, key_of: impl Fn(AccountId, RecordHeader) -> IndexKey) {
     if frame.header.kind != entry::KIND {
         return;
     }
@@ -49,7 +74,7 @@ fn collect(frame: &Frame, keys: &mut Vec<IndexKey>, key_of: impl Fn(AccountId, R
     };
     for section in entry.sections() {
         keys.push(account_key(section.account));
-        keys.extend(section.records().map(|record| key_of(section.account, record)));
+        keys.extend(section.records().map(|record| event_key(section.account, record.id)));
     }
 }
 

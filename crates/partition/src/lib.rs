@@ -52,6 +52,7 @@ pub use self::{
     },
     disk_condition::{DiskCondition, disk_reserve_bytes},
     error::{AppendError, CommandError, OpenError, ReadError, Refusal},
+    index_keys::{LabelIndex, RecordLabels},
     partition::{
         Partition, PartitionOptions,
         backwards::read_backwards,

@@ -28,8 +28,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
     Advance, AppendError, AppendOrder, Attach, Attachment, CommandError, Counters, CursorRecord,
-    DeliveryState, PendingAppend, Positions, Quota, ReadChunk, ReadError, Reason, RecordBatch, Refusal,
-    StoredEvent,
+    DeliveryState, LabelIndex, PendingAppend, Positions, Quota, ReadChunk, ReadError, Reason, RecordBatch,
+    Refusal, StoredEvent,
     append_queue::AppendQueue,
     command::{Command, Start},
     command_proposer::CommandProposer,
@@ -55,6 +55,8 @@ pub struct PartitionOptions {
     pub checkpoint_interval_ms: u64,
     /// Limits of retained bytes; only of a stream whose bytes are counted.
     pub quota: Option<Quota>,
+    /// None finds records by their identities.
+    pub labels: Option<LabelIndex>,
 }
 
 /// One partition of this node. Cheap to clone.

@@ -57,6 +57,7 @@ pub(crate) struct Reader {
 
 pub(crate) struct ReaderParts {
     pub(crate) id: PartitionId,
+    pub(crate) has_labels: bool,
     pub(crate) environment: Environment,
     pub(crate) budget: Arc<BudgetShare>,
     /// Advice to the operator of a damaged partition.

@@ -53,6 +53,7 @@ fn options() -> PartitionOptions {
         dedup_window_ms: 600_000,
         checkpoint_interval_ms: 1000,
         quota: None,
+        labels: None,
     }
 }
 

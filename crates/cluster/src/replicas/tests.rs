@@ -32,6 +32,7 @@ fn streams(events: u16) -> Vec<StreamOptions> {
         dedup_window_ms: 600_000,
         checkpoint_interval_ms: 1000,
         quota: None,
+        labels: None,
     };
     let stream = |stream, partitions| StreamOptions { stream, partitions, partition: partition.clone() };
     vec![stream(Stream::Events, events), stream(Stream::DeadLetters, 1)]

@@ -130,6 +130,7 @@ impl Default for Setup {
                 dedup_window_ms: 100,
                 checkpoint_interval_ms: 5,
                 quota: None,
+                labels: None,
             },
             intervals: Intervals {
                 retention_check_ms: 20,

@@ -157,6 +157,7 @@ impl Partition {
         forwarding::start(&appends, &commands, ForwardingParts { waiting, session, tasks });
         let reader = ReaderParts {
             id,
+            has_labels: options.labels.is_some(),
             environment: environment.clone(),
             budget,
             operator_hint: operator_hint(id, store),
@@ -327,9 +328,10 @@ async fn open_log(
     let age_ms = (options.retention_ms / ROLL_SHARE_OF_RETENTION).max(ROLL_AGE_MS_MIN);
     let roll = RollPolicy { segment_bytes: options.segment_bytes, age_ms };
     let store = host.store().clone();
+    let keys = index_keys::of(options.labels);
     let opening = host.environment().run_blocking(move || {
         let log = store.open_log(&log_name(id), replica.0, roll)?;
-        if let Err(error) = log.start_index(index_keys::of_stream(id.stream)) {
+        if let Err(error) = log.start_index(keys) {
             tracing::warn!(
                 partition = %id, %error,
                 "failed to open the index of accounts and events; lookups of single events are slow",

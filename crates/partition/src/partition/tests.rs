@@ -84,6 +84,7 @@ fn options() -> PartitionOptions {
         dedup_window_ms: 10_000,
         checkpoint_interval_ms: 5,
         quota: None,
+        labels: None,
     }
 }
 

@@ -1,7 +1,7 @@
 //! An account's records from the newest on, at a limited cost for each read.
 
 use fanfare_log::Log;
-use fanfare_model::{AccountId, KeyHash, Offset, Stream};
+use fanfare_model::{AccountId, KeyHash, Offset};
 
 use super::{FramesError, ReadView, Reader};
 use crate::{ReadError, StoredEvent, entry, index_keys, machine::first_index};
@@ -15,8 +15,9 @@ const LOOK_BYTES: u64 = 2 << 10;
 #[derive(Clone, Copy, Debug)]
 pub struct BackwardRead {
     pub account: AccountId,
-    /// Only records with this key; the stream `attempts` has an index of them.
-    pub key: Option<KeyHash>,
+    /// Entries without this [label](crate::RecordLabels) may be passed over. The caller checks each record.
+    pub label: Option<KeyHash>,
+    pub start: Offset,
     /// Exclusive.
     pub end: Offset,
 }
@@ -25,15 +26,16 @@ pub struct BackwardRead {
 pub struct BackwardChunk {
     /// The newest first; perhaps none, though there are more.
     pub events: Vec<StoredEvent>,
-    /// The end of the next read, below that of this one; none at the start of the log.
+    /// The end of the next read, below that of this one; none at the start of the read or of the log.
     pub next: Option<Offset>,
 }
 
 impl Reader {
     pub(crate) async fn read_backwards(&self, read: BackwardRead) -> Result<BackwardChunk, ReadError> {
-        let (log, view, stream) = (self.group.log().clone(), self.view(Offset::ZERO), self.parts.id.stream);
+        let (log, view) = (self.group.log().clone(), self.view(Offset::ZERO));
+        let read = BackwardRead { label: read.label.filter(|_| self.parts.has_labels), ..read };
         // One at a time for all callers, so that lists take one thread at most.
-        match self.run_search(self.search_permit().await, move |_| read.run(&log, &view, stream)).await {
+        match self.run_search(self.search_permit().await, move |_| read.run(&log, &view)).await {
             Ok(chunk) => Ok(chunk),
             Err(FramesError::Absent) => Ok(BackwardChunk::default()),
             Err(FramesError::Lost(detail)) => Err(self.data_loss_somewhere(&detail)),
@@ -42,19 +44,17 @@ impl Reader {
 }
 
 impl BackwardRead {
-    fn run(self, log: &Log, view: &ReadView, stream: Stream) -> Result<BackwardChunk, FramesError> {
-        let offsets = view.positions.log_start..self.end.min(view.positions.high_watermark);
+    fn run(self, log: &Log, view: &ReadView) -> Result<BackwardChunk, FramesError> {
+        let offsets = self.start.max(view.positions.log_start)..self.end.min(view.positions.high_watermark);
         let mut chunk = BackwardChunk::default();
         if offsets.is_empty() {
             return Ok(chunk);
         }
-        let index_key = match self.key {
-            Some(key) if stream == Stream::Attempts => index_keys::attempt_key(self.account, key),
-            Some(_) | None => index_keys::account_key(self.account),
+        let index_key = match self.label {
+            Some(label) => index_keys::label_key(self.account, label),
+            None => index_keys::account_key(self.account),
         };
-        let is_wanted = |event: &StoredEvent| {
-            offsets.contains(&event.offset) && self.key.is_none_or(|key| key == event.header.key)
-        };
+        let is_wanted = |event: &StoredEvent| offsets.contains(&event.offset);
         let mut end = log.index_of_offset(offsets.end.0 - 1)?.ok_or(FramesError::Absent)? + 1;
         let mut bytes = 0;
         while end > first_index(&log.bounds()) {
@@ -64,6 +64,9 @@ impl BackwardRead {
                 Err(error) => return Err(error.into()),
             };
             for frame in keyed.frames.iter().rev().filter(|frame| frame.header.kind == entry::KIND) {
+                if frame.header.end_offset() <= offsets.start.0 {
+                    return Ok(chunk);
+                }
                 let batches = entry::stored_batches(frame, Some(self.account));
                 let batches = batches.map_err(|error| FramesError::Lost(error.to_string()))?;
                 let first = chunk.events.len();

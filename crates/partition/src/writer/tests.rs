@@ -167,6 +167,7 @@ impl Replica {
     /// All committed events.
     async fn events(&self) -> Vec<String> {
         let parts = ReaderParts {
+            has_labels: false,
             id: ID,
             environment: self.environment.clone(),
             budget: self.budget.clone(),

@@ -34,6 +34,7 @@ impl Config {
             dedup_window_ms: self.publish.dedup_window.as_millis(),
             checkpoint_interval_ms: self.storage.checkpoint_interval.as_millis(),
             quota: row.quota,
+            labels: fanfare_activity::labels_of(row.stream),
         };
         let rows = self.rows();
         let streams = rows.iter().map(|row| StreamOptions {
