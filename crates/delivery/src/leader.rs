@@ -282,7 +282,7 @@ impl PartitionLeader {
             && self.context.subscriptions().iter().all(|subscription| {
                 let machine = &subscription.lock().machine;
                 // The actions of a detached subscription were aborted.
-                machine.is_detached() || machine.busy() == 0
+                machine.is_detached() || machine.awake().is_none_or(|machine| machine.busy() == 0)
             });
         idle || late
     }

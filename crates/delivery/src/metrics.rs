@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use fanfare_model::{SubscriptionId, Timestamp};
 use fanfare_partition::Outcome;
 
-use crate::{attempt_metrics::AttemptMetrics, subscription::Subscription};
+use crate::{
+    attempt_metrics::AttemptMetrics,
+    subscription::{Subscription, state::SubscriptionState},
+};
 
 /// The events that one subscription still has to deliver, in the partitions that this node leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,7 +35,7 @@ impl SubscriptionBacklog {
             oldest_age: oldest
                 .map_or(Duration::ZERO, |oldest| Duration::from_millis(now.millis_since(oldest))),
             dead_lettered: dead_lettered.map(|(_, count)| count).sum(),
-            unaccounted: locked.machine.unaccounted(),
+            unaccounted: locked.machine.awake().map_or(0, SubscriptionState::unaccounted),
         }
     }
 

@@ -7,7 +7,7 @@ use fanfare_partition::{
     AccountFilter, Counters, OutageReason, Outcome, Partition, Reason, Role, SubscriptionCounters,
 };
 
-use crate::{Delivery, judgement::Outage, leader::PartitionSlot};
+use crate::{Delivery, judgement::Outage, leader::PartitionSlot, subscription::state::SubscriptionState};
 
 /// State of a subscription's deliveries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -135,7 +135,8 @@ impl SubscriptionStats {
         if let Some(oldest) = machine.oldest_append_time() {
             self.times.add_pending(&slot.partition, oldest);
         }
-        self.parked_keys += u32::try_from(machine.parked_keys()).unwrap_or(u32::MAX);
+        self.parked_keys +=
+            u32::try_from(machine.awake().map_or(0, SubscriptionState::parked_keys)).unwrap_or(u32::MAX);
         if let Some(sink) = &locked.sink {
             let breaker = sink.breaker.lock();
             let since = breaker.failing_since_ms(now.monotonic_ms);

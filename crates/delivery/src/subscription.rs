@@ -8,6 +8,7 @@ pub(crate) mod state;
 pub(crate) mod window;
 
 mod dead_letter_queue;
+mod idle;
 mod key_queue;
 mod log_position;
 mod parked_keys;
@@ -33,6 +34,7 @@ use tokio::sync::Notify;
 
 use self::{
     event::{Actions, Inputs},
+    idle::MachineSlot,
     state::SubscriptionState,
 };
 use crate::{
@@ -58,7 +60,7 @@ pub(crate) struct Subscription {
 }
 
 pub(crate) struct Locked {
-    pub(crate) machine: SubscriptionState,
+    pub(crate) machine: MachineSlot,
     pub(crate) attached_filters: AttachedFilters,
     /// None until the catalog is known: before, nothing can be matched or read again.
     pub(crate) filters: Option<Arc<FilterHistory>>,
@@ -80,8 +82,8 @@ impl Subscription {
     ) -> Arc<Self> {
         let letter_looks =
             AtomicUsize::new(LETTER_LOOKS * (machine.options.window_events + machine.parked_keys()));
-        let locked = Locked {
-            machine,
+        let mut locked = Locked {
+            machine: MachineSlot::Awake(Box::new(machine)),
             attached_filters,
             filters: None,
             sink: None,
@@ -89,6 +91,7 @@ impl Subscription {
             parked_key_room: memory.parked_key_room(),
             progress_queued: false,
         };
+        locked.rest();
         let account = memory.account;
         Arc::new(Self {
             id,
@@ -154,6 +157,13 @@ pub(crate) struct InputValues {
 }
 
 impl Locked {
+    /// Frees the machine of a subscription that has nothing to do.
+    pub(crate) fn rest(&mut self) {
+        if !self.worker_runs {
+            self.machine.rest();
+        }
+    }
+
     /// Runs a change of the machine with these values and the circuit breaker of the sink.
     pub(crate) fn run<R>(
         &mut self,
@@ -171,17 +181,18 @@ impl Locked {
                 &mut without_sink
             }
         };
+        let machine = self.machine.wake();
         let of_node;
         let retry = match &self.sink {
             Some(sink) => &sink.retry,
             None => {
-                of_node = self.machine.options.clone();
+                of_node = machine.options.clone();
                 &of_node.retry
             }
         };
         let mut inputs = Inputs { now_ms, fan_out_offset, random, breaker, retry };
-        let result = change(&mut self.machine, &mut inputs, actions);
-        let parked_keys = &mut self.machine.parked_keys;
+        let result = change(machine, &mut inputs, actions);
+        let parked_keys = &mut machine.parked_keys;
         parked_keys.is_full = !self.parked_key_room.follow(parked_keys.len());
         result
     }

@@ -3,7 +3,11 @@
 //! An entry has a size. A newly matched event has to go with the frontier that passes it, and the fan-out stops in
 //! time for that; a subscription that has only settled events may wait, and comes first the next time.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
 use fanfare_model::{Offset, SubscriptionId};
 use fanfare_partition::{Advance, CommandError, CursorAdvance};
@@ -13,6 +17,7 @@ use super::{Exit, FRONTIER_INTERVAL, Finished, PartitionLeader};
 use crate::subscription::{
     InputValues, Subscription,
     event::{Actions, SubscriptionEvent},
+    state::SubscriptionState,
 };
 
 /// Encoded size of an advance: an entry of the log.
@@ -48,7 +53,7 @@ impl AdvanceBatch {
             Self { subscriptions: Vec::new(), cursors: Vec::new(), unfit: VecDeque::new(), lost: Vec::new() };
         let mut others = VecDeque::new();
         for subscription in waiting {
-            if subscription.lock().machine.has_unproposed_matches() {
+            if subscription.lock().machine.awake().is_some_and(SubscriptionState::has_unproposed_matches) {
                 bytes += batch.add(subscription, values);
             } else {
                 others.push_back(subscription);
@@ -155,15 +160,14 @@ impl PartitionLeader {
         // Only now: a frontier that may be lost again must not let the log be trimmed.
         self.pipeline.frontier = frontier;
         self.trims.advanced();
+        let mut draining = BTreeSet::new();
         for subscription in subscriptions {
             self.context.update(subscription, |machine, inputs, actions| {
                 machine.on(SubscriptionEvent::Advanced, inputs, actions);
+                draining.extend(machine.drains_sink().then_some((subscription.account, subscription.id)));
             });
         }
-        let draining = subscriptions.iter().filter(|subscription| subscription.lock().machine.drains_sink());
-        self.take_subscriptions(
-            &draining.map(|subscription| (subscription.account, subscription.id)).collect(),
-        );
+        self.take_subscriptions(&draining);
         Ok(())
     }
 

@@ -171,10 +171,14 @@ impl LeaderContext {
                 locked.worker_runs = true;
                 worker::spawn(self, subscription);
             }
+        } else if locked.worker_runs && locked.machine.awake().is_some_and(SubscriptionState::is_done) {
+            // The last advance leaves nothing to do, and the worker would wait for ever.
+            subscription.wake.notify_one();
         }
         if actions.progressed {
             self.progress.push(subscription, locked);
         }
+        locked.rest();
         result
     }
 

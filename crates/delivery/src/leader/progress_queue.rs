@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::subscription::{Locked, Subscription};
+use crate::subscription::{Locked, Subscription, state::SubscriptionState};
 
 #[derive(Default)]
 pub(crate) struct ProgressQueue {
@@ -26,7 +26,8 @@ impl ProgressQueue {
     /// Queues the subscription, unless it is queued. Wakes the leader for the first one, and when half of a window
     /// waits for replication.
     pub(crate) fn push(&self, subscription: &Arc<Subscription>, locked: &mut Locked) {
-        let newly_urgent = locked.machine.needs_advance() && !self.urgent.swap(true, Ordering::SeqCst);
+        let newly_urgent = locked.machine.awake().is_some_and(SubscriptionState::needs_advance)
+            && !self.urgent.swap(true, Ordering::SeqCst);
         let first = !std::mem::replace(&mut locked.progress_queued, true) && {
             let mut waiting = self.waiting.lock();
             waiting.push_back(subscription.clone());

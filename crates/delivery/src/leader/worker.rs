@@ -203,9 +203,12 @@ impl Worker {
         self.start_attempts();
         let mut locked = self.subscription.lock();
         let machine = &locked.machine;
-        if machine.is_detached() || machine.is_done() && self.running.is_empty() {
+        if machine.is_detached()
+            || machine.awake().is_none_or(SubscriptionState::is_done) && self.running.is_empty()
+        {
             // Under the lock: a later change of the machine starts a new worker.
             locked.worker_runs = false;
+            locked.rest();
             return Next::End;
         }
         if more { Next::Yield } else { Next::Wait { wake_at_ms: self.actions.wake_at_ms } }
@@ -221,7 +224,7 @@ impl Worker {
                     machine.wants_attempt(inputs, actions)
                 });
             let may_attempt = wants_attempt && self.lease.allows_attempt();
-            if !may_attempt || self.is_held_back(&locked.machine) {
+            if !may_attempt || locked.machine.awake().is_some_and(|machine| self.is_held_back(machine)) {
                 self.permits.give_back();
                 return;
             }
@@ -305,7 +308,8 @@ impl Worker {
     fn start_read(&mut self, action: ReadAction) {
         let filters = self.filters.clone().expect("a worker ticks only with a filter");
         let mut memory = self.memory.for_read();
-        memory.takes_single_event = action.is_needed_by(&self.subscription.lock().machine);
+        memory.takes_single_event =
+            self.subscription.lock().machine.awake().is_some_and(|machine| action.is_needed_by(machine));
         let read = LogRead { action, filters, memory };
         let (context, subscription) = (self.context.clone(), self.subscription.clone());
         self.running.push(Box::pin(work::read(context, subscription, read)));

@@ -52,6 +52,11 @@ impl ProgressCounters {
         self.live == self.replicated
     }
 
+    /// The counts, if they are replicated and no advance is in flight.
+    pub(super) fn idle(&self) -> Option<&Counters> {
+        (self.proposed.is_none() && self.is_replicated()).then_some(&self.live)
+    }
+
     /// A change is neither replicated nor proposed.
     pub(crate) fn has_unproposed_changes(&self) -> bool {
         self.live != *self.newest_proposed()

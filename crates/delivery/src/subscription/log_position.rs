@@ -25,6 +25,13 @@ pub(super) struct LogPosition {
     pub(super) sink_end: Option<Offset>,
 }
 
+/// The position of a subscription that only waits for the fan-out.
+#[derive(Clone, Copy)]
+pub(super) struct IdlePosition {
+    live_from: Offset,
+    fan_out_counts_from: Offset,
+}
+
 enum CatchUp {
     /// The fan-out hands over events from `from` on; events below were read by the subscription itself.
     Live {
@@ -43,6 +50,21 @@ struct Backlog {
     prefetch_at: usize,
     /// Append time of the last event known at `read_to`.
     append_time: Option<Timestamp>,
+}
+
+impl From<IdlePosition> for LogPosition {
+    fn from(idle: IdlePosition) -> Self {
+        Self {
+            catch_up: CatchUp::Live { from: idle.live_from },
+            fan_out_counts_from: idle.fan_out_counts_from,
+            counts_from: None,
+            needs_join: false,
+            restored: false,
+            read_retry_at_ms: 0,
+            lacks_memory: false,
+            sink_end: None,
+        }
+    }
 }
 
 impl LogPosition {
@@ -75,6 +97,22 @@ impl LogPosition {
             read_retry_at_ms: 0,
             lacks_memory: false,
             sink_end: None,
+        }
+    }
+
+    pub(super) fn idle(&self) -> Option<IdlePosition> {
+        match *self {
+            Self {
+                catch_up: CatchUp::Live { from },
+                fan_out_counts_from,
+                counts_from: None,
+                needs_join: false,
+                restored: false,
+                read_retry_at_ms: _,
+                lacks_memory: false,
+                sink_end: None,
+            } => Some(IdlePosition { live_from: from, fan_out_counts_from }),
+            _ => None,
         }
     }
 

@@ -205,7 +205,7 @@ impl SubscriptionState {
             SubscriptionEvent::Advanced => {
                 self.window.release(self.counters.applied());
                 if self.is_done() {
-                    // A full window takes 30 KiB, and most subscriptions are idle most of the time.
+                    // A full window takes 30 KiB, and a machine that remembers a failure is not freed.
                     self.window.shrink_to_fit();
                     self.ready.shrink_to_fit();
                 } else {
@@ -220,15 +220,6 @@ impl SubscriptionState {
     /// [`SubscriptionEvent::MatchedBehind`].
     pub(crate) fn takes(&self, offset: Offset) -> bool {
         self.position.takes(offset)
-    }
-
-    pub(crate) fn is_detached(&self) -> bool {
-        self.mode == Mode::Detached
-    }
-
-    /// Requests may go out; the sink and the leader's lease have their own say.
-    pub(crate) fn is_active(&self) -> bool {
-        self.mode == Mode::Active
     }
 
     /// Another sink waits for the present one.

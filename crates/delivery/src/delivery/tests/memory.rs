@@ -147,3 +147,21 @@ async fn memory_comes_back_from_subscriptions_that_are_deleted_repointed_or_down
     drop(world);
     assert_eq!(memory.used(), 0);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subscription_without_work_frees_its_machine_and_counts_on() {
+    let world = World::new().await;
+    let orders = world.subscribe("orders", &["order"]).await;
+    let slots = world.delivery.slots.borrow().clone();
+    let attached = || slots.values().find_map(|slot| slot.subscription(orders.account, orders.id)).unwrap();
+    for round in 1..=3 {
+        world.publish("order", &KEYS, round * 10 - 10..round * 10).await;
+        world
+            .stats_when(&orders, |stats| {
+                stats.delivered == round as u64 * 10 && attached().lock().machine.awake().is_none()
+            })
+            .await;
+    }
+    assert_eq!(sorted(&world.sink("orders").delivered()), Vec::from_iter(0..30));
+    assert!(size_of_val(&*attached()) <= 320, "{} bytes", size_of_val(&*attached()));
+}
