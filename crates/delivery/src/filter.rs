@@ -27,9 +27,9 @@ pub use self::{
 #[derive(Clone, Debug, Default)]
 pub struct Filter {
     /// Ascending by name.
-    types: Vec<FilteredType>,
+    types: Box<[FilteredType]>,
     /// Longest first. Each ends with '.' or is empty.
-    prefixes: Vec<Box<str>>,
+    prefixes: Box<[Box<str>]>,
 }
 
 #[derive(Clone, Debug)]
@@ -58,7 +58,7 @@ impl Filter {
     /// A filter of all event types below a prefix, which ends with '.' or is empty.
     #[must_use]
     pub fn of_prefix(prefix: &str) -> Self {
-        Self { types: Vec::new(), prefixes: vec![prefix.into()] }
+        Self { types: [].into(), prefixes: [prefix.into()].into() }
     }
 
     pub(crate) fn without_pins(record: &FilterRecord) -> Self {
@@ -86,7 +86,7 @@ impl Filter {
             name: name.into(),
             pin: version.and_then(|version| pin(name, version)),
         });
-        let mut prefixes: Vec<Box<str>> = record.prefixes().map(Into::into).collect();
+        let mut prefixes: Box<[Box<str>]> = record.prefixes().map(Into::into).collect();
         prefixes.sort_unstable_by(|one, other| other.len().cmp(&one.len()).then_with(|| one.cmp(other)));
         Self { types: types.collect(), prefixes }
     }

@@ -51,7 +51,8 @@ pub(crate) struct PartitionState {
     log_start: Offset,
     anchor: Option<Anchor>,
     frontier: Offset,
-    ledgers: BTreeMap<SubscriptionId, SubscriptionLedger>,
+    /// Boxed, because a tree that is filled in order has half of its places free.
+    ledgers: BTreeMap<SubscriptionId, Box<SubscriptionLedger>>,
     /// Keys of the ledgers with more than one filter.
     several_filters: BTreeSet<SubscriptionId>,
     detached: DetachedSubscriptions,
@@ -292,7 +293,7 @@ impl PartitionState {
             None => self.detached.take(new.account, new.subscription, new.epoch)?,
         };
         let ledger = SubscriptionLedger { attachment: new.clone(), counters, cursor: None };
-        self.ledgers.insert(new.subscription, ledger);
+        self.ledgers.insert(new.subscription, Box::new(ledger));
         Ok(new)
     }
 

@@ -4,7 +4,7 @@ use std::{ops::Range, sync::Arc};
 
 use fanfare_catalog::{AccountView, json_schema::SchemaCache};
 use fanfare_model::{Offset, SinkId, Subscription};
-use fanfare_partition::Attachment;
+use fanfare_partition::{AttachedFilter, Attachment};
 
 use super::{Filter, FilterRecord, FilterRecordError};
 
@@ -16,19 +16,24 @@ const FILTERS_MAX: usize = 64;
 #[derive(Debug)]
 pub(crate) struct AttachedFilters {
     revision: u64,
-    /// Ascending; each is in effect from its offset to the next one's. Never empty.
-    spans: Vec<(Offset, FilterRecord)>,
+    /// Ascending; each is in effect from its offset to the next one's. Never empty. Encoded, and mostly shared with the partition.
+    spans: Arc<[AttachedFilter]>,
 }
 
 impl AttachedFilters {
     /// # Errors
     /// If this program cannot apply the attachment's filters.
     pub(crate) fn of(attachment: &Attachment) -> Result<Self, FilterRecordError> {
-        let mut spans = Vec::with_capacity(attachment.filters.len());
         for attached in attachment.filters.iter() {
-            spans.push((attached.from, FilterRecord::decode(&attached.filter)?));
+            FilterRecord::decode(&attached.filter)?;
         }
-        Ok(Self { revision: attachment.filter_revision(), spans })
+        Ok(Self { revision: attachment.filter_revision(), spans: attachment.filters.clone() })
+    }
+
+    fn records(&self) -> impl Iterator<Item = (Offset, FilterRecord)> {
+        self.spans.iter().map(|span| {
+            (span.from, FilterRecord::decode(&span.filter).expect("checked when it was attached"))
+        })
     }
 
     /// Takes over the attachment's filters. Of those that the partition no longer keeps, the ones in effect at
@@ -42,11 +47,10 @@ impl AttachedFilters {
         oldest_needed: Offset,
     ) -> Result<(), FilterRecordError> {
         let next = Self::of(attachment)?;
-        let first = next.spans[0].0;
-        self.spans.retain(|(from, _)| *from < first);
-        self.spans.extend(next.spans);
-        let passed = self.spans[1..].partition_point(|(from, _)| *from <= oldest_needed);
-        self.spans.drain(..passed.max(self.spans.len().saturating_sub(FILTERS_MAX)));
+        let earlier = self.spans.iter().filter(|span| span.from < next.spans[0].from);
+        let spans = Vec::from_iter(earlier.chain(next.spans.iter()).cloned());
+        let passed = spans[1..].partition_point(|span| span.from <= oldest_needed);
+        self.spans = spans[passed.max(spans.len().saturating_sub(FILTERS_MAX))..].into();
         self.revision = next.revision;
         Ok(())
     }
@@ -65,9 +69,9 @@ impl AttachedFilters {
                 .find(|sink| account.sinks.contains_key(sink))
                 .unwrap_or(subscription.sink)
         };
-        let spans = &self.spans[self.spans[1..].partition_point(|(from, _)| *from <= offset)..];
-        let sink = sink_of(&spans[0].1);
-        (sink, spans.iter().find(|(_, record)| sink_of(record) != sink).map(|(from, _)| *from))
+        let mut spans = self.records().skip(self.spans[1..].partition_point(|span| span.from <= offset));
+        let sink = sink_of(&spans.next().expect("an attachment has a filter").1);
+        (sink, spans.find(|(_, record)| sink_of(record) != sink).map(|(from, _)| from))
     }
 
     pub(crate) fn revision(&self) -> u64 {
@@ -80,7 +84,7 @@ impl AttachedFilters {
 pub(crate) struct FilterHistory {
     revision: u64,
     /// As in [`AttachedFilters`].
-    spans: Vec<(Offset, Filter)>,
+    spans: Box<[(Offset, Filter)]>,
     pub(crate) includes_subaccounts: bool,
 }
 
@@ -92,9 +96,8 @@ impl FilterHistory {
         cache: &Arc<SchemaCache>,
     ) -> Self {
         let spans = attached
-            .spans
-            .iter()
-            .map(|(from, record)| (*from, Filter::new(record, subscription, account, cache)));
+            .records()
+            .map(|(from, record)| (from, Filter::new(&record, subscription, account, cache)));
         Self {
             revision: attached.revision,
             spans: spans.collect(),
@@ -106,8 +109,8 @@ impl FilterHistory {
     pub(crate) fn is_current(&self, attached: &AttachedFilters, account: &AccountView) -> bool {
         self.revision == attached.revision
             && self.spans.len() == attached.spans.len()
-            && self.spans.iter().zip(&attached.spans).all(|((own_from, filter), (from, record))| {
-                own_from == from && filter.has_pins_of(record, account)
+            && self.spans.iter().zip(attached.records()).all(|((own_from, filter), (from, record))| {
+                *own_from == from && filter.has_pins_of(&record, account)
             })
     }
 

@@ -84,7 +84,7 @@ impl PartitionState {
             let ledger = SubscriptionLedger {
                 attachment: decode_attachment(&mut fields)?,
                 counters: decode_counters(&mut fields)?,
-                cursor: fields.optional(decode_cursor)?,
+                cursor: fields.optional(decode_cursor)?.map(Box::new),
             };
             let subscription = ledger.attachment.subscription;
             if state.ledgers.last_key_value().is_some_and(|(last, _)| *last >= subscription) {
@@ -93,7 +93,7 @@ impl PartitionState {
             if ledger.attachment.filters.len() > 1 {
                 state.several_filters.insert(subscription);
             }
-            state.ledgers.insert(subscription, ledger);
+            state.ledgers.insert(subscription, Box::new(ledger));
         }
         if version == VERSION_MIN {
             DetachedSubscriptions::skip_unowned(&mut fields)?;

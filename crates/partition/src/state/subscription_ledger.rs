@@ -22,7 +22,7 @@ pub(crate) struct SubscriptionLedger {
     pub(crate) attachment: Attachment,
     pub(crate) counters: Counters,
     /// None: nothing is pending.
-    pub(crate) cursor: Option<CursorLedger>,
+    pub(crate) cursor: Option<Box<CursorLedger>>,
 }
 
 /// An advance that was found to add up, without its record.
@@ -113,7 +113,7 @@ impl SubscriptionLedger {
             return Err(Refusal::Position);
         }
         let none = CursorLedger::default();
-        let named = self.cursor.as_ref().unwrap_or(&none).named_events_after(record)?;
+        let named = self.cursor.as_deref().unwrap_or(&none).named_events_after(record)?;
         if pending == 0 {
             return if named == 0 { Ok(None) } else { Err(Refusal::Accounting) };
         }
@@ -162,7 +162,7 @@ impl SubscriptionLedger {
     }
 
     pub(crate) fn record(&self) -> Option<CursorRecord> {
-        self.cursor.as_ref().map(CursorLedger::record)
+        self.cursor.as_deref().map(CursorLedger::record)
     }
 
     /// Settles all pending events as cancelled.

@@ -289,7 +289,7 @@ fn assert_adds_up(state: &PartitionState) {
     for attached in state.ledgers.values() {
         let pending = attached.counters.pending();
         let matched_to = attached.attachment.matched_to.unwrap_or(state.frontier);
-        let held = attached.cursor.as_ref().map_or(0, CursorLedger::named_events);
+        let held = attached.cursor.as_deref().map_or(0, CursorLedger::named_events);
         let unread = attached.cursor.as_ref().map_or(0, |cursor| matched_to.since(cursor.read_to()));
         assert!(held <= pending && pending <= held + unread, "{attached:?} at {:?}", state.frontier);
         assert!(attached.unsettled_from(state.frontier) >= state.log_start, "{attached:?} was trimmed");
