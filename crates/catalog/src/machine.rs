@@ -137,6 +137,9 @@ impl StateMachine for Machine {
 
     fn restore(&mut self, bytes: &[u8]) -> Result<(), MachineError> {
         let bytes = self.keys.decrypt(bytes).map_err(|error| undecrypted("the catalog's state", &error))?;
+        if self.state.contains(&bytes) {
+            return Ok(());
+        }
         let restored = State::decode(&bytes).map_err(|error| {
             let detail = error.to_string();
             match error {

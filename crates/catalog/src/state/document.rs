@@ -77,6 +77,12 @@ struct Header {
     v: u32,
 }
 
+#[derive(Deserialize)]
+struct DocumentPosition {
+    v: u32,
+    applied: PositionRecord,
+}
+
 impl State {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let written = Written {
@@ -86,6 +92,13 @@ impl State {
             accounts: &self.view.accounts,
         };
         serde_json::to_vec(&written).expect("a state has only text keys and no failing serializer")
+    }
+
+    /// True if the document is of this program's version, and `self` contains all its commands. Decodes no object.
+    pub(crate) fn contains(&self, bytes: &[u8]) -> bool {
+        serde_json::from_slice(bytes).is_ok_and(|DocumentPosition { v, applied }| {
+            v == VERSION && applied.index <= self.applied_index()
+        })
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DocumentError> {
