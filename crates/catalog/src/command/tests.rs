@@ -140,6 +140,28 @@ fn a_stored_command_of_a_subaccount_or_a_signing_key_stays_readable() {
 }
 
 #[test]
+fn a_stored_command_of_retained_bytes_or_a_draining_repoint_stays_readable() {
+    let (account, id) = (AccountId::from_bytes([1; 16]), SubscriptionId::from_bytes([4; 16]));
+    let limits = OwnLimits { retained_bytes_max: Some(5), subaccounts_max: Some(6), ..OwnLimits::default() };
+    let spec = NewSubscription {
+        description: String::new(),
+        sink: SinkId::from_bytes([2; 16]),
+        types: Vec::new(),
+        includes_subaccounts: false,
+        drains_old_sink: true,
+    };
+    let changes = [
+        Change::Cluster(ClusterChange::OwnLimits { account, limits }),
+        Change::UpdateSubscription { account, id, spec, expected_revision: None },
+    ];
+    let stored = include_str!("../../tests/golden/command-v9.json").lines();
+    assert_eq!(
+        Vec::from_iter(stored.map(|line| Command::decode(line.as_bytes()))),
+        changes.map(|change| Ok(Command::new(Timestamp(7), change)))
+    );
+}
+
+#[test]
 fn a_key_from_before_roles_is_an_admin_and_keeps_its_secret() {
     let id = KeyId::from_bytes([2; 16]);
     let (key, digest) = (id.to_string(), "03".repeat(32));
@@ -163,8 +185,8 @@ fn an_older_command_is_refused_by_its_version_alone() {
 
 #[test]
 fn a_newer_command_is_refused_by_its_version_alone() {
-    let stored = br#"{"change":{"split_atom":[1,2]},"v":99,"who":"knows"}"#;
-    assert_eq!(Command::decode(stored), Err(CommandError::Newer { version: 99 }));
+    let stored = br#"{"change":{"split_atom":[1,2]},"v":10,"who":"knows"}"#;
+    assert_eq!(Command::decode(stored), Err(CommandError::Newer { version: 10 }));
 }
 
 #[test]

@@ -61,7 +61,7 @@ fn entries_that_this_program_does_not_know_are_errors_and_change_nothing() {
     let before = history()[3].clone();
     let index = before.applied_index() + 1;
     for (kind, stored, expected) in [
-        (COMMAND, br#"{"v":99}"#.as_slice(), "the command is of version 99"),
+        (COMMAND, br#"{"v":10}"#.as_slice(), "the command is of version 10"),
         (9, b"{}", "the command is of the unknown kind 9"),
     ] {
         let (mut machine, _shown) = begin(&before);
@@ -136,7 +136,7 @@ async fn recovery_applies_commands_after_the_checkpoint_and_stops_at_a_newer_one
     let last = frames.len() as u64;
     frames.push((255, b"a membership".to_vec()));
     frames.push((0, Vec::new()));
-    frames.push((COMMAND, br#"{"v":99}"#.to_vec()));
+    frames.push((COMMAND, br#"{"v":10}"#.to_vec()));
     let (store, log) = log_of(frames).await;
     let history = history();
     for own in [&State::default(), &history[3], history.last().unwrap()] {
@@ -148,7 +148,7 @@ async fn recovery_applies_commands_after_the_checkpoint_and_stops_at_a_newer_one
             panic!("{refused}");
         };
         assert_eq!(index, last + 3);
-        assert!(detail.contains("is of version 99"), "{detail}");
+        assert!(detail.contains("is of version 10"), "{detail}");
         assert_eq!(machine.state, *history.last().unwrap());
     }
     store.close();

@@ -251,8 +251,8 @@ fn a_state_of_another_version_is_refused() {
 fn a_newer_command_stops_the_state_where_it_is() {
     let mut replica = Replica::furnished();
     let before = replica.state.clone();
-    let stored = br#"{"v":99}"#;
-    assert_eq!(replica.apply_stored(stored).unwrap_err(), CommandError::Newer { version: 99 });
+    let stored = br#"{"v":10}"#;
+    assert_eq!(replica.apply_stored(stored).unwrap_err(), CommandError::Newer { version: 10 });
     assert_eq!(replica.state, before);
 }
 
