@@ -164,11 +164,6 @@ impl ClusterView {
         self.format_version <= FORMAT_VERSION
     }
 
-    /// The limits of an account, without those that it inherits.
-    pub(crate) fn limits_of(&self, account: AccountId) -> AccountLimits {
-        self.limits.with(self.own_limits.get(&account).copied().unwrap_or_default())
-    }
-
     /// The broker with this data directory.
     #[must_use]
     pub fn broker_of(&self, incarnation: [u8; 16]) -> Option<&Broker> {

@@ -41,6 +41,14 @@ pub struct EventType {
     pub revision: u64,
 }
 
+impl EventType {
+    /// True if a subscription may choose the type for a sink of this kind.
+    #[must_use]
+    pub fn is_for(&self, sink_kind: &str) -> bool {
+        self.sink_kinds.is_empty() || self.sink_kinds.contains(sink_kind)
+    }
+}
+
 /// Settings of an event type as a caller gives them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -57,16 +57,7 @@ impl TcpTransport {
     /// of `tasks`, which end when the host is dropped.
     #[must_use]
     pub fn new(own: Identity, clock: Arc<MajorityClock>, tasks: TaskTracker) -> Self {
-        let standing = Arc::new(RwLock::new(FounderStanding::Founded(own)));
-        let handshake = Handshake { standing, founders: None, roster: Arc::default(), clock };
-        Self {
-            handshake,
-            tls: None,
-            inbox: Arc::default(),
-            peers: Arc::default(),
-            tasks,
-            runtime: Handle::current(),
-        }
+        Self::with_standing(None, FounderStanding::Founded(own), clock, tasks)
     }
 
     /// The transport of one of a cluster's first nodes, which may not have an identity yet. Otherwise as [`Self::new`].
@@ -77,8 +68,17 @@ impl TcpTransport {
         clock: Arc<MajorityClock>,
         tasks: TaskTracker,
     ) -> Self {
+        Self::with_standing(Some(founders), standing, clock, tasks)
+    }
+
+    fn with_standing(
+        founders: Option<Arc<Founders>>,
+        standing: FounderStanding,
+        clock: Arc<MajorityClock>,
+        tasks: TaskTracker,
+    ) -> Self {
         let standing = Arc::new(RwLock::new(standing));
-        let handshake = Handshake { standing, founders: Some(founders), roster: Arc::default(), clock };
+        let handshake = Handshake { standing, founders, roster: Arc::default(), clock };
         Self {
             handshake,
             tls: None,

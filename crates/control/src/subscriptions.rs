@@ -263,16 +263,13 @@ fn check_wildcards(
 ) -> Result<(), FieldViolation> {
     let Some(kind) = account.sinks.get(&new.sink).map(|sink| sink.config.kind()) else { return Ok(()) };
     let names = account.event_types.keys().chain(account.system.event_types.keys());
-    for EventType { name, status, sink_kinds, .. } in
+    for chosen @ EventType { name, status, .. } in
         names.filter_map(|name| account.event_type(name)).map(Arc::as_ref)
     {
         let held = || stored.filter(|stored| stored.types.iter().any(|held| held.chooses(name)));
         let reason = if *status == EventTypeStatus::Restricted && held().is_none() {
             "restricted"
-        } else if !sink_kinds.is_empty()
-            && !sink_kinds.contains(kind)
-            && held().is_none_or(|held| held.sink != new.sink)
-        {
+        } else if !chosen.is_for(kind) && held().is_none_or(|held| held.sink != new.sink) {
             "not for this kind of sink"
         } else {
             continue;

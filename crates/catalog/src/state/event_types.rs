@@ -20,7 +20,7 @@ impl Draft<'_> {
         if view.event_type(&new.name).is_some() {
             return Err(ChangeError::Exists { kind: KIND, name: new.name });
         }
-        check_limit(KIND, view.event_types.len(), self.view.cluster.limits_of(account).event_types_max)?;
+        check_limit(KIND, view.event_types.len(), self.view.limits_of(account).event_types_max)?;
         let (created, revision) = (self.now, self.revision());
         let NewEventType { name, description, schema, status, is_system, sink_kinds } = new;
         let event_type = EventType {

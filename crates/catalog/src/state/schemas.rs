@@ -30,7 +30,7 @@ impl Draft<'_> {
         let view = self.account(account)?;
         names::check_schema_id("schema.id", &schema.id)?;
         names::check_description("schema.description", &schema.description)?;
-        check_new(view, self.view.cluster.limits_of(account), &schema)?;
+        check_new(view, self.view.limits_of(account), &schema)?;
         self.put_schema(account, schema)
     }
 
@@ -44,7 +44,7 @@ impl Draft<'_> {
         // The new document was compared with the latest version of then.
         check_revision(KIND, &id, self.expected_revision, schema.revision)?;
         check_limit(ObjectKind::SchemaVersion, schema.versions.len(), VERSIONS_MAX)?;
-        check_documents(self.account(account)?, self.view.cluster.limits_of(account), document.len())?;
+        check_documents(self.account(account)?, self.view.limits_of(account), document.len())?;
         schema.versions.push(SchemaVersion { document: document.into(), created: self.now });
         schema.revision = self.revision();
         let number = schema.latest_version();

@@ -29,7 +29,7 @@ impl Draft<'_> {
         if view.sinks.contains_key(&id) {
             return Err(ChangeError::Exists { kind: KIND, name: id.to_string() });
         }
-        check_limit(KIND, view.sinks.len(), self.view.cluster.limits_of(account).sinks_max)?;
+        check_limit(KIND, view.sinks.len(), self.view.limits_of(account).sinks_max)?;
         let (created, revision) = (self.now, self.revision());
         let NewSink { description, config, delivery } = spec;
         let config = as_account(view, config, created);

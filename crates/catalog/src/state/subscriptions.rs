@@ -29,7 +29,7 @@ impl Draft<'_> {
         if view.subscriptions.contains_key(&id) {
             return Err(ChangeError::Exists { kind: KIND, name: id.to_string() });
         }
-        check_limit(KIND, view.subscriptions.len(), self.view.cluster.limits_of(account).subscriptions_max)?;
+        check_limit(KIND, view.subscriptions.len(), self.view.limits_of(account).subscriptions_max)?;
         let (now, revision) = (self.now, self.revision());
         self.put_subscription(Subscription {
             id,
@@ -212,9 +212,10 @@ fn check_sink_kind(
     one: &SubscribedType,
     kind: &str,
 ) -> Result<(), ChangeError> {
-    let kinds = view.event_type(&one.event_type).map(|event_type| &event_type.sink_kinds);
-    let Some(kinds) = kinds.filter(|kinds| !kinds.is_empty() && !kinds.contains(kind)) else { return Ok(()) };
-    let kinds = Vec::from_iter(kinds.iter().map(String::as_str)).join(" or ");
+    let Some(unfit) = view.event_type(&one.event_type).filter(|chosen| !chosen.is_for(kind)) else {
+        return Ok(());
+    };
+    let kinds = Vec::from_iter(unfit.sink_kinds.iter().map(String::as_str)).join(" or ");
     let problem = format!("{} is not for a {kind} sink: choose a {kinds} sink", one.event_type);
     Err(ChangeError::invalid(format!("subscription.selectors[{index}].type"), problem))
 }
