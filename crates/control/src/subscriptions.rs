@@ -88,7 +88,11 @@ impl Control {
         settings: SubscriptionSettings,
         start: StartAt,
     ) -> Result<SubscriptionStatus, ControlError> {
-        let new = new_subscription(&*self.account(tenant)?, settings, None)?;
+        let account = self.account(tenant)?;
+        let new = new_subscription(&account, settings)?;
+        if !self.catalog.is_repeat() {
+            check_wildcards(&account, &new, None)?;
+        }
         self.check_start(tenant, &start, new.includes_subaccounts).await?;
         let created = self.catalog.create_subscription(tenant, new, start).await?;
         Ok(self.in_effect(created).await)
@@ -164,7 +168,9 @@ impl Control {
         loop {
             let stored = self.stored_subscription(tenant, id)?;
             let expected = Some(rounds.expected(&*stored)?);
-            let new = new_subscription(&*self.account(tenant)?, change(&stored), Some(&stored))?;
+            let account = self.account(tenant)?;
+            let new = new_subscription(&account, change(&stored))?;
+            check_wildcards(&account, &new, Some(&stored))?;
             match self.catalog.update_subscription(tenant, id, new, expected).await {
                 Err(error) if rounds.goes_on_after(&error) => {}
                 answer => return Ok(self.in_effect(answer?).await),
@@ -244,15 +250,12 @@ impl Control {
 fn new_subscription(
     account: &AccountView,
     settings: SubscriptionSettings,
-    stored: Option<&Subscription>,
 ) -> Result<NewSubscription, FieldViolation> {
     let SubscriptionSettings { description, sink_id, selectors, includes_subaccounts, drains_old_sink } =
         settings;
     let sink = parse_id::<SinkId>("subscription.sink_id", &sink_id)?;
     let types: Vec<_> = selectors.into_iter().map(|selector| resolved(account, selector)).collect();
-    let new = NewSubscription { description, sink, types, includes_subaccounts, drains_old_sink };
-    check_wildcards(account, &new, stored)?;
-    Ok(new)
+    Ok(NewSubscription { description, sink, types, includes_subaccounts, drains_old_sink })
 }
 
 /// Refuses a wildcard that chooses a type anew which could not be named. Not a rule of the catalog, whose log may hold such wildcards.
@@ -261,6 +264,9 @@ fn check_wildcards(
     new: &NewSubscription,
     stored: Option<&Subscription>,
 ) -> Result<(), FieldViolation> {
+    if new.types.iter().all(|one| one.prefix().is_none()) {
+        return Ok(());
+    }
     let Some(kind) = account.sinks.get(&new.sink).map(|sink| sink.config.kind()) else { return Ok(()) };
     let names = account.event_types.keys().chain(account.system.event_types.keys());
     for chosen @ EventType { name, status, .. } in

@@ -77,10 +77,17 @@ async fn a_type_is_named_only_for_its_kinds_of_sinks() {
     create(&caller, only("kinesis")).await.unwrap();
     create(&caller, only("webhook")).await.unwrap();
     let sink = caller.sink(webhook("https://example.com/hook")).await.unwrap();
+    let once = v1::CreateSubscriptionRequest {
+        subscription: Some(choice(&sink, "old.*")),
+        request_id: "once".to_owned(),
+        ..Default::default()
+    };
+    answer(caller.subscriptions.clone().create_subscription(once.clone())).await.unwrap();
     let status = v1::EventTypeStatus::Restricted.into();
     create(&caller, v1::EventType { name: "old.paid".to_owned(), status, ..Default::default() })
         .await
         .unwrap();
+    answer(caller.subscriptions.clone().create_subscription(once)).await.expect("a repeat");
     for chosen in ["kinesis", "*", "old.*"] {
         let refused = caller.subscription(choice(&sink, chosen)).await.unwrap_err();
         assert_eq!(field(&refused), "subscription.selectors[0].type");
