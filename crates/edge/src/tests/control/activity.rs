@@ -1,5 +1,6 @@
 //! Attempts, errors and audit as an account reads them.
 
+use fanfare_catalog::Role;
 use fanfare_proto::v1::activity_service_client::ActivityServiceClient;
 use fanfare_sinks::{Failure, Outcome};
 
@@ -10,7 +11,14 @@ const ERROR_TYPE: &str = "com.twilio.error-logs.error.logged";
 
 /// Time stands still, so all deliveries are of one second.
 pub(super) async fn node() -> Node {
-    Node::of(crate::tests::Node::start(NodeOptions { keeps_activity: true, ..NodeOptions::default() }).await)
+    Node::of(
+        crate::tests::Node::start(NodeOptions {
+            keeps_activity: true,
+            partitions_here: 3,
+            ..NodeOptions::default()
+        })
+        .await,
+    )
 }
 
 pub(super) fn logs(node: &Node, caller: &Caller) -> ActivityServiceClient<Authenticated> {
@@ -182,4 +190,97 @@ async fn each_change_is_audited_once_with_its_key_and_without_secrets() {
         "{records:?}"
     );
     assert_eq!(audit(&stranger).await, []);
+}
+
+#[tokio::test]
+async fn no_other_tenant_lists_reads_or_purges_the_traces_of_a_failure() {
+    let node = node().await;
+    let owner = node.caller("acme").await;
+    let subscription_id = owner.subscription(choice(&strict_sink(&owner).await, "*")).await.unwrap().id;
+    node.catalog.create_schema(owner.tenant, "Paid", "", "{}").await.unwrap();
+    node.network.sink(HOOK).fail_next(1, unauthorized());
+    node.publish(&owner, "paid", "bad").await;
+    let letters = async |caller: &Caller| {
+        answer(caller.dead_letters.clone().list_dead_letters(v1::ListDeadLettersRequest::default()))
+            .await
+            .unwrap()
+            .dead_letters
+    };
+    let lengths = async |caller: &Caller| {
+        [
+            letters(caller).await.len(),
+            attempts(&node, caller, v1::ListAttemptsRequest::default()).await.len(),
+            answer(logs(&node, caller).list_errors(v1::ListErrorsRequest::default()))
+                .await
+                .unwrap()
+                .errors
+                .len(),
+            answer(caller.schemas.clone().list_schemas(v1::ListSchemasRequest::default()))
+                .await
+                .unwrap()
+                .schemas
+                .len(),
+            answer(caller.sinks.clone().list_sinks(v1::ListSinksRequest::default()))
+                .await
+                .unwrap()
+                .sinks
+                .len(),
+            answer(caller.subscriptions.clone().list_subscriptions(v1::ListSubscriptionsRequest::default()))
+                .await
+                .unwrap()
+                .subscriptions
+                .len(),
+            answer(
+                caller
+                    .subscriptions
+                    .clone()
+                    .list_subscription_stats(v1::ListSubscriptionStatsRequest::default()),
+            )
+            .await
+            .unwrap()
+            .stats
+            .len(),
+        ]
+    };
+    until(async || (!lengths(&owner).await.contains(&0)).then_some(())).await;
+    let get = v1::GetDeadLetterRequest { id: letters(&owner).await.remove(0).id };
+    let purge = v1::PurgeDeadLettersRequest { subscription_id, ..Default::default() };
+    let child = node.catalog.create_subaccount(owner.tenant.account(), "child").await.unwrap().id;
+    let stranger = node.caller("stranger").await.tenant.account();
+    for (account, role) in [
+        (stranger, Role::Operator),
+        (stranger, Role::Admin),
+        (stranger, Role::Reader),
+        (child, Role::Admin),
+        (child, Role::Reader),
+    ] {
+        let mut other = node.caller_of(account, role).await;
+        assert_eq!(lengths(&other).await, [0; 7], "{role:?}");
+        assert_eq!(
+            answer(other.dead_letters.get_dead_letter(get.clone())).await.unwrap_err().code(),
+            Code::NotFound
+        );
+        if role != Role::Reader {
+            let id = answer(other.dead_letters.purge_dead_letters(purge.clone()))
+                .await
+                .unwrap()
+                .redrive
+                .unwrap()
+                .id;
+            until(async || {
+                let purge = answer(other.dead_letters.get_redrive(v1::GetRedriveRequest { id: id.clone() }))
+                    .await
+                    .unwrap()
+                    .redrive?;
+                (purge.state() == v1::RedriveState::Done).then_some(())
+            })
+            .await;
+        }
+        assert_eq!(letters(&owner).await.len(), 1);
+    }
+    let mut own = owner.dead_letters.clone();
+    assert_eq!(answer(own.list_redrives(v1::ListRedrivesRequest::default())).await.unwrap().redrives, []);
+    answer(own.get_dead_letter(get)).await.unwrap();
+    answer(own.purge_dead_letters(purge)).await.unwrap();
+    until(async || letters(&owner).await.is_empty().then_some(())).await;
 }

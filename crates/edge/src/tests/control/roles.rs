@@ -142,6 +142,18 @@ impl Objects {
             "GetSink" => &self.sink,
             "GetApiKey" => &self.key,
             "GetAccount" | "GetAccountLimits" => &self.subaccount,
+            "ListApiKeys" => &self.subaccount,
+            "CreateApiKey" => {
+                let api_key = Some(ApiKey { role: v1::Role::Reader.into(), ..ApiKey::default() });
+                return Some(
+                    CreateApiKeyRequest {
+                        api_key,
+                        account_id: self.subaccount.clone(),
+                        ..Default::default()
+                    }
+                    .encode_to_vec(),
+                );
+            }
             "CreateSchemaVersion" => return self.change(method),
             name if ["Publish", "Create", "Purge"].iter().any(|verb| name.starts_with(verb)) => return None,
             _ => return self.change(method),
