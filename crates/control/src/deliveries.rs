@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, ops::Bound};
 
 use fanfare_catalog::{ChangeError, ObjectKind, Tenant};
-use fanfare_delivery::SubscriptionStats;
-use fanfare_model::SubscriptionId;
+use fanfare_delivery::{SubscriptionStats, draining_sink};
+use fanfare_model::{SinkId, SubscriptionId};
 
 use crate::{
     control::{Control, parse_id},
@@ -51,6 +51,12 @@ impl<'a> DeliveryControl<'a> {
         let mut stats = self.stats(tenant, id)?;
         stats.read_times(&self.control.delivery, parse_id("id", id)?).await;
         Ok(stats)
+    }
+
+    /// The earlier sink that pending events of the subscription still go to.
+    #[must_use]
+    pub fn draining_sink(&self, tenant: Tenant, id: &str) -> Option<SinkId> {
+        draining_sink(&self.control.delivery, tenant.account(), id.parse().ok()?)
     }
 
     /// All stats that [`Self::timed_stats`] answers, by the id of the subscription.

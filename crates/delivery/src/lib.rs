@@ -47,5 +47,5 @@ pub use self::{
     metrics::{DeliveryMetrics, SubscriptionBacklog},
     options::{DeliveryOptions, RetryPolicy},
     redrive::{DeadLetterFilter, NewRedrive, RedriveError},
-    stats::{State, SubscriptionStats, Timestamps},
+    stats::{State, SubscriptionStats, Timestamps, draining_sink},
 };

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use fanfare_model::{AccountId, Offset, PartitionId, Subscription, SubscriptionId, Timestamp};
+use fanfare_model::{AccountId, Offset, PartitionId, SinkId, Subscription, SubscriptionId, Timestamp};
 use fanfare_partition::{
     AccountFilter, Counters, OutageReason, Outcome, Partition, Reason, Role, SubscriptionCounters,
 };
 
-use crate::{Delivery, judgement::Outage, leader::PartitionSlot, subscription::state::SubscriptionState};
+use crate::{
+    Delivery, filter::AttachedFilters, judgement::Outage, leader::PartitionSlot,
+    subscription::state::SubscriptionState,
+};
 
 /// State of a subscription's deliveries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -228,10 +231,28 @@ impl SubscriptionStats {
     }
 }
 
-async fn time_at_cursor(partition: &Partition, subscription: SubscriptionId) -> Option<Timestamp> {
+/// The earlier sink that pending events still go to, as replicated.
+#[must_use]
+pub fn draining_sink(delivery: &Delivery, account: AccountId, id: SubscriptionId) -> Option<SinkId> {
+    let view = delivery.context.catalog.view().account(account)?.clone();
+    let configured = view.subscriptions.get(&id).filter(|configured| !configured.earlier_sinks.is_empty())?;
+    delivery.partitions_of(account, id).into_iter().find_map(|partition| {
+        let partition = delivery.directory.local(partition).ok()?;
+        let filters = AttachedFilters::of(&partition.attachment(id)?).ok()?;
+        let (sink, _) = filters.sink_at(oldest_pending(&partition, id)?, configured, &view);
+        (sink != configured.sink).then_some(sink)
+    })
+}
+
+fn oldest_pending(partition: &Partition, subscription: SubscriptionId) -> Option<Offset> {
     let cursor = partition.progress(subscription)?.1?;
-    let oldest =
-        cursor.parked.iter().map(|parked| parked.from).chain(cursor.window).fold(cursor.read_to, Offset::min);
+    Some(
+        cursor.parked.iter().map(|parked| parked.from).chain(cursor.window).fold(cursor.read_to, Offset::min),
+    )
+}
+
+async fn time_at_cursor(partition: &Partition, subscription: SubscriptionId) -> Option<Timestamp> {
+    let oldest = oldest_pending(partition, subscription)?;
     let chunk = partition.read(oldest, AccountFilter::All, 1).await.ok()?;
     Some(chunk.batches.first()?.events().next()?.append_time)
 }

@@ -62,6 +62,7 @@ pub(super) fn fields(stats: &v1::SubscriptionStats) -> OutputFields {
         .with("deleteTime", &time::text(stats.delete_time.as_ref()))
         .and(counts(stats))
         .with("oldestPendingTime", &time::text(stats.oldest_pending_time.as_ref()))
+        .with("drainingSinkId", &stats.draining_sink_id)
         .with("parkedKeys", &stats.parked_keys)
         .with("lastFailure", &stats.last_failure)
         .with("failingSinceTime", &time::text(stats.failing_since_time.as_ref()))
@@ -117,6 +118,12 @@ pub(crate) fn listed_letters(stats: &v1::SubscriptionStats) -> u64 {
 
 /// Advice for the reader, if there is anything to do.
 fn explain(id: &str, stats: &v1::SubscriptionStats, now: Timestamp) {
+    if !stats.draining_sink_id.is_empty() {
+        let sink = &stats.draining_sink_id;
+        say(&format!(
+            "events still go to the earlier sink {sink}, and the new one waits: `fanfare sink delete {sink}` moves them"
+        ));
+    }
     match stats.state() {
         v1::DeliveryState::SinkDown => {
             say(&format!(

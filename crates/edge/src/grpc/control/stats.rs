@@ -40,6 +40,7 @@ fn message(
     stats: SubscriptionStats,
 ) -> Result<v1::SubscriptionStats, Problem> {
     let withdrawals = RedriveControl::new(control).withdrawals(tenant, id)?;
+    let draining_sink = DeliveryControl::new(control).draining_sink(tenant, id);
     let state = match stats.state {
         DeliveryState::Unknown => v1::DeliveryState::Unspecified,
         DeliveryState::Active => v1::DeliveryState::Active,
@@ -74,5 +75,6 @@ fn message(
         failing_since_time: stats.times.failing_since.map(to_api),
         next_attempt_time: stats.times.next_attempt.map(to_api),
         partitions: partitions.collect(),
+        draining_sink_id: draining_sink.map(|sink| sink.to_string()).unwrap_or_default(),
     })
 }
