@@ -4,15 +4,16 @@ mod activity;
 mod poison;
 mod routing;
 
-use std::{env, fs, path::Path, time::Duration};
+use std::{env, fs, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context, ensure};
-use fanfare_proto::v1::ReplicaState;
+use fanfare_proto::v1::{NodeState, ReplicaState};
 use fanfare_testkit::eventually;
 use fanfare_tests::{
     acknowledged::{Producers, check_delivered, check_order, check_settled, check_stored},
     client::{Client, event},
     cluster::Cluster,
+    node::program,
     receiver::Receiver,
     segments::{damage_after, segments_with},
 };
@@ -149,6 +150,37 @@ async fn a_node_that_lost_its_data_is_replaced_and_then_stands_in_for_another() 
     let through_new = Client::connect(cluster.nodes[1].address().context("it runs")?, &key).await?;
     check_stored(&through_new, &acknowledged).await.context("read through the new node")?;
     check_settled(&through_new, &subscription, DEADLINE).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_stopped_node_is_removed_and_its_place_stays_open() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&SETTINGS).await?;
+    let (key, through, removed) = (
+        cluster.key()?,
+        cluster.nodes[0].address().context("it runs")?.to_owned(),
+        cluster.addresses[1].clone(),
+    );
+    let remove = || {
+        let output = Command::new(program()?)
+            .args(["cluster", "remove", &removed, "--addr", &through, "--key", &key])
+            .output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
+    };
+    let refused = remove().expect_err("the node runs").to_string();
+    ensure!(refused.contains("remove node") && refused.contains("stop it first"), "{refused}");
+    cluster.nodes[1].kill()?;
+    eventually("a leader of each partition", DEADLINE, async || remove()).await?;
+    let client = Client::connect(&through, &key).await?;
+    eventually("an open place", DEADLINE, async || {
+        let nodes = client.cluster().await?.nodes;
+        ensure!(
+            nodes.iter().any(|node| node.address == removed && node.state() == NodeState::Expected),
+            "{nodes:?}"
+        );
+        Ok(())
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -93,7 +93,7 @@ pub(crate) async fn run(command: ClusterCommand, session: &Session) -> Result<()
         ClusterCommand::TransferLeader { partition, to } => transfer_leader(partition, &to, session).await,
         ClusterCommand::Replace { node, address, no_wait } => {
             let id = node_id(&node, &get(session).await?)?;
-            let expected = replace(id, address.unwrap_or_default(), session).await?;
+            let expected = replace("replace", id, address.unwrap_or_default(), session).await?;
             say(&format!(
                 "node {} is expected at {} in the place of node {id}: start it there with an empty data directory",
                 expected.id, expected.address
@@ -226,7 +226,7 @@ fn still_leads(id: u64, cluster: &GetClusterResponse) -> Option<String> {
 /// The first half of a replacement: three nodes are the least that a cluster has.
 async fn remove(node: &str, session: &Session) -> Result<(), Failure> {
     let id = node_id(node, &get(session).await?)?;
-    let place = replace(id, String::new(), session).await?;
+    let place = replace("remove", id, String::new(), session).await?;
     let told = format!(
         "node {id} is refused from now on; both others are needed until an empty node starts at {}",
         place.address
@@ -234,8 +234,8 @@ async fn remove(node: &str, session: &Session) -> Result<(), Failure> {
     ended(session, OutputFields::new().with("removed", &id).with("expected", &place.id), &told)
 }
 
-async fn replace(id: u64, address: String, session: &Session) -> Result<ClusterNode, Failure> {
-    let attempted = format!("replace node {id}");
+async fn replace(verb: &str, id: u64, address: String, session: &Session) -> Result<ClusterNode, Failure> {
+    let attempted = format!("{verb} node {id}");
     let request = ReplaceNodeRequest { id, address };
     let replaced = session
         .call(&attempted, async |client| client.cluster().replace_node(client.request(request)).await)
