@@ -27,7 +27,7 @@ pub(crate) struct Route {
     batch_events: bool,
 }
 
-const ROUTES: [Route; 4] = [
+pub(crate) const ROUTES: [Route; 4] = [
     Route { path: "/all", account: 0, types: &TYPES, batch_events: false },
     Route { path: "/placed", account: 0, types: &[TYPES[0]], batch_events: true },
     Route { path: "/other", account: 1, types: &TYPES, batch_events: false },

@@ -285,3 +285,24 @@ impl Deliveries {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::setup::ROUTES;
+
+    /// No planted bug shows this: the next event of the key gives each of them away first.
+    #[test]
+    fn the_last_event_of_a_key_is_missed_too() {
+        let events = [0, 1].map(|number| EventName { account: 0, key: 0, number });
+        let (mut deliveries, route) = (Deliveries::default(), ROUTES[0]);
+        for (event, answer) in events.into_iter().zip([Answer::Took { heard: true }, Answer::Failed]) {
+            deliveries.request(route, &[event], None);
+            deliveries.answered(route, &[event], answer);
+        }
+        deliveries.check_all(route, events.into_iter(), &BTreeMap::from([(events[1], "rejected")]));
+        assert_eq!(deliveries.violation(), None);
+        deliveries.check_all(route, events.into_iter(), &BTreeMap::new());
+        assert!(deliveries.violation().is_some_and(|text| text.contains("never got")));
+    }
+}
