@@ -205,6 +205,10 @@ mod tests {
         let empty = ask(&directory, None).await.unwrap_err().to_string();
         assert!(empty.contains("no account yet"), "{empty}");
         let first = node.catalog.create_account("first").await.unwrap();
+        // Two accounts of one millisecond are equally old.
+        while Environment::system().clock().unix_ms() <= first.created.0 + 1 {
+            tokio::task::yield_now().await;
+        }
         let second = node.catalog.create_account("second").await.unwrap();
         let unknown = ask(&directory, Some("third".to_owned())).await.unwrap_err().to_string();
         assert!(unknown.contains("\"third\""), "{unknown}");
