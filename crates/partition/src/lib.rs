@@ -58,7 +58,7 @@ pub use self::{
         backwards::read_backwards,
         counters::CountersHandle,
         damage::{is_to_be_replaced, scrub},
-        log_size::log_size_bytes,
+        log_size::{log_size_bytes, retained_sixteenths},
         open::{PartitionReplica, log_name},
         redrives::RedriveHandle,
     },

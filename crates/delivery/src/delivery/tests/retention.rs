@@ -101,16 +101,50 @@ async fn flood(world: &World, partition: &Partition, number: usize) -> Result<()
     batch.push(&bytes, event.id_hash(), event.key_hash());
     // The dedup window is short, and nothing within it is trimmed.
     world.machine.clock.0.fetch_add(20, Ordering::Relaxed);
-    partition.append(batch.finish())?.committed().await.map(drop)
+    partition.append(batch.finish())?.committed().await?;
+    // The log is so small that the flood could fill it while the leader's thread waits for a core.
+    let (slot, end) =
+        (world.delivery.slot(partition).unwrap(), partition.positions().borrow().high_watermark);
+    let seen = async {
+        while slot.leader.borrow().as_ref().is_none_or(|leader| leader.fan_out_offset() < end) {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(DEADLINE, seen).await.expect("the leader sees the event");
+    Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn flood_of_one_account_is_refused_before_it_trims_the_undelivered_events_of_another() {
+fn setup_with_shares() -> Setup {
     let mut setup = Setup::of_small_segments();
     setup.partition.retention_ms = 100_000_000;
     setup.partition.retention_bytes = 64 << 10;
     setup.partition.quota = Some(Quota::Share { account_bytes_max: 32 << 10 });
+    setup
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flood_is_refused_between_two_checks_of_the_retention() {
+    let mut setup = setup_with_shares();
+    setup.intervals.retention_check_ms = 3_600_000;
     let world = World::with(setup).await;
+    let orders = world.subscribe("orders", &["order"]).await;
+    world.sink("orders").down();
+    world.publish("order", &KEYS, 0..20).await;
+    let (partition, mut number) = (world.home(&orders), 0);
+    let refused = loop {
+        if let Err(error) = flood(&world, partition, number).await {
+            break error;
+        }
+        assert!(fanfare_partition::log_size_bytes(partition) <= 80 << 10, "the flood goes on");
+        number += 1;
+    };
+    assert!(matches!(refused, AppendError::OverQuota { .. }), "{refused}");
+    assert_eq!(world.stats(&orders).pending, 20);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flood_of_one_account_is_refused_before_it_trims_the_undelivered_events_of_another() {
+    let world = World::with(setup_with_shares()).await;
     let orders = world.subscribe("orders", &["order"]).await;
     let partition = world.home(&orders);
     let log_start = || partition.positions().borrow().log_start;
