@@ -58,7 +58,7 @@ pub use self::{
         backwards::read_backwards,
         counters::CountersHandle,
         damage::{is_to_be_replaced, scrub},
-        log_size::{log_size_bytes, retained_sixteenths},
+        log_size::{is_trim_decision_due, log_size_bytes},
         open::{PartitionReplica, log_name},
         redrives::RedriveHandle,
     },

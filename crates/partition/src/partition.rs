@@ -7,14 +7,7 @@ pub(crate) mod log_size;
 pub(crate) mod open;
 pub(crate) mod redrives;
 
-use std::{
-    collections::BTreeSet,
-    ops::Range,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use fanfare_model::{
     AccountId, EventIdHash, Offset, PartitionId, ReplicaId, StartAt, SubscriptionId, Timestamp,
@@ -34,6 +27,7 @@ use crate::{
     command::{Command, Start},
     command_proposer::CommandProposer,
     machine::Machine,
+    quota::GrowthCredit,
     reader::{AccountFilter, Reader},
     retention_policy::{KeptEvents, RetentionPolicy},
     state::Reply,
@@ -83,8 +77,7 @@ struct OpenPartition {
     reader: Reader,
     retention: RetentionPolicy,
     quota: Option<Quota>,
-    /// Accounts are held to their shares: shared with the writer.
-    holds_shares: Arc<AtomicBool>,
+    credit: Arc<GrowthCredit>,
     writer_finished: CancellationToken,
     _stop_on_drop: DropGuard,
 }
@@ -99,7 +92,7 @@ impl OpenPartition {
             self.retention.target(&segments, now, positions.log_start, KeptEvents { dedup, protected })
         };
         let decided = target(protected);
-        self.holds_shares.store(decided != target(None), Ordering::Relaxed);
+        self.credit.grant(self.retention.credit_bytes(&segments), decided != target(None));
         decided.map(|target| target.min(positions.high_watermark))
     }
 

@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -28,19 +28,57 @@ pub enum Quota {
 /// The quota of a stream, and the limits that operators gave to accounts.
 pub(crate) struct Quotas {
     pub(crate) of_stream: Quota,
-    /// Accounts are held to their shares now.
-    pub(crate) holds_shares: Arc<AtomicBool>,
+    pub(crate) credit: Arc<GrowthCredit>,
     pub(crate) of_accounts: Option<AppendLimits>,
 }
 
 impl Quotas {
-    /// The quotas that hold for the account at present.
-    pub(crate) fn of(&self, account: AccountId) -> impl Iterator<Item = Quota> {
-        let is_free =
-            matches!(self.of_stream, Quota::Share { .. }) && !self.holds_shares.load(Ordering::Relaxed);
+    /// The quotas that hold for the account at present. `usage` is called only when the credit is spent.
+    pub(crate) fn of(
+        &self,
+        account: AccountId,
+        usage: impl FnOnce() -> Usage,
+    ) -> impl Iterator<Item = Quota> {
+        let is_free = matches!(self.of_stream, Quota::Share { .. }) && !self.credit.holds_to_share(usage);
         let own = self.of_accounts.as_ref().and_then(|limits| limits.of(account).retained_bytes_max);
         let own = own.map(|account_bytes_max| Quota::Limit { account_bytes_max, stream_bytes_max: u64::MAX });
         own.into_iter().chain((!is_free).then_some(self.of_stream))
+    }
+}
+
+/// Bytes by which a log may grow until the next decision about its trim, beyond the shares of accounts.
+///
+/// The leader grants the credit and the writer spends it. A leader that is late thus stops a flood, which would otherwise
+/// fill the quarter that protects the events of others.
+#[derive(Debug, Default)]
+pub(crate) struct GrowthCredit {
+    granted_bytes: AtomicU64,
+    spent_bytes: AtomicU64,
+    is_trim_held_back: AtomicBool,
+}
+
+impl GrowthCredit {
+    /// Replaces the credit. While events of others hold back the trim, no account exceeds its share at all.
+    pub(crate) fn grant(&self, bytes: u64, is_trim_held_back: bool) {
+        // Before the credit is renewed, so that the writer sees no moment without either limit.
+        self.is_trim_held_back.store(is_trim_held_back, Ordering::SeqCst);
+        self.spent_bytes.store(0, Ordering::SeqCst);
+        self.granted_bytes.store(bytes, Ordering::SeqCst);
+    }
+
+    pub(crate) fn spend(&self, bytes: u64) {
+        self.spent_bytes.fetch_add(bytes, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_half_spent(&self) -> bool {
+        self.spent_bytes.load(Ordering::SeqCst) > self.granted_bytes.load(Ordering::SeqCst) / 2
+    }
+
+    /// An account that is alone in the log needs no credit: it displaces only its own events.
+    fn holds_to_share(&self, usage: impl FnOnce() -> Usage) -> bool {
+        let is_spent = self.granted_bytes.load(Ordering::SeqCst) < self.spent_bytes.load(Ordering::SeqCst);
+        self.is_trim_held_back.load(Ordering::SeqCst)
+            || is_spent.then(usage).is_some_and(|usage| usage.account_bytes < usage.stream_bytes)
     }
 }
 

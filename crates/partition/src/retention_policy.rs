@@ -26,6 +26,13 @@ impl RetentionPolicy {
         self.bytes_max.saturating_add(self.bytes_max / 4)
     }
 
+    /// Bytes of events that may be appended to `segments` before the next decision: half of the room, since the log adds
+    /// bytes of its own, or half of the protecting quarter.
+    pub(crate) fn credit_bytes(self, segments: &[SegmentSpan]) -> u64 {
+        let room = self.bytes_max.saturating_sub(segments.iter().map(|segment| segment.bytes).sum());
+        room.max(self.bytes_max / 4) / 2
+    }
+
     /// The end of the newest sealed segment (`segments` are oldest first) that is too old, or that must go so that the
     /// rest fits. None if nothing above `log_start` is due.
     pub(crate) fn target(

@@ -284,7 +284,8 @@ impl Writer {
                 self.parts.group.read(|machine| (machine.usage(account), machine.positions().high_watermark));
             self.unapplied_usage(applied.1).fits(quota, applied.0, account, bytes)
         };
-        if quotas.of(account).all(fits) {
+        if quotas.of(account, || self.parts.group.read(|machine| machine.usage(account))).all(fits) {
+            quotas.credit.spend(bytes);
             self.inflight_usage.add(account, bytes);
             return Ok(());
         }

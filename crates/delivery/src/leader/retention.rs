@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fanfare_environment::{Bug, planted};
 use fanfare_model::Offset;
-use fanfare_partition::{CommandError, Positions, retained_sixteenths};
+use fanfare_partition::{CommandError, Positions, is_trim_decision_due};
 use tokio::time::Instant;
 
 use super::{Exit, Finished, PartitionLeader, alarms::LossAlarms};
@@ -16,7 +16,6 @@ pub(super) struct Trims {
     /// True if events below the target may have changed since the last look.
     look: bool,
     next_check: Instant,
-    retained_sixteenths: u64,
     trimmed_at: Option<Instant>,
     dedup_is_short: bool,
     alarms: LossAlarms,
@@ -28,7 +27,6 @@ impl Default for Trims {
             target: None,
             look: false,
             next_check: Instant::now(),
-            retained_sixteenths: 0,
             trimmed_at: None,
             dedup_is_short: false,
             alarms: LossAlarms::default(),
@@ -41,12 +39,6 @@ impl Trims {
         self.next_check
     }
 
-    /// Growth makes a check due, too: within one interval, a flood could fill the quarter that protects the events of others.
-    fn is_check_due(&mut self, now: Instant, retained_sixteenths: u64) -> bool {
-        std::mem::replace(&mut self.retained_sixteenths, retained_sixteenths) < retained_sixteenths
-            || self.next_check <= now
-    }
-
     /// Progress is replicated.
     pub(super) fn advanced(&mut self) {
         self.look = true;
@@ -57,7 +49,7 @@ impl PartitionLeader {
     /// Asks whether retention is due; what is unsettled below its target becomes dead letters.
     pub(super) fn check_retention(&mut self) {
         let now = Instant::now();
-        if !self.trims.is_check_due(now, retained_sixteenths(&self.context.partition)) {
+        if now < self.trims.next_check && !is_trim_decision_due(&self.context.partition) {
             return;
         }
         let intervals = self.context.delivery.intervals;

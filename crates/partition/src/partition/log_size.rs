@@ -1,9 +1,6 @@
 //! The room that a partition takes on this node's disk.
 
-use fanfare_model::AccountId;
-
 use super::Partition;
-use crate::Quota;
 
 /// Bytes of the partition's log; 0 while the partition is unavailable.
 #[must_use]
@@ -12,11 +9,9 @@ pub fn log_size_bytes(partition: &Partition) -> u64 {
     segments.iter().map(|segment| segment.bytes).sum()
 }
 
-/// Retained bytes in sixteenths of the retention's size; 0 where accounts have no shares. Cheap.
+/// The log has grown so much since [`Partition::decide_trim`] that the next call is due. Without that call, accounts over
+/// their share are soon refused. Takes no lock.
 #[must_use]
-pub fn retained_sixteenths(partition: &Partition) -> u64 {
-    let Ok(open) = partition.open_backing() else { return 0 };
-    let Some(Quota::Share { .. }) = open.quota else { return 0 };
-    let usage = open.group.read(|machine| machine.usage(AccountId::from_bytes([0; 16])));
-    usage.stream_bytes / (open.retention.bytes_max / 16).max(1)
+pub fn is_trim_decision_due(partition: &Partition) -> bool {
+    partition.open_backing().is_ok_and(|open| open.credit.is_half_spent())
 }

@@ -1,10 +1,6 @@
 //! Opening a partition: its log, its group, its writer; or the unavailable partition of a damaged log.
 
-use std::{
-    ops::Range,
-    sync::{Arc, atomic::AtomicBool},
-    time::Duration,
-};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use fanfare_log::{Log, RollPolicy, Store};
 use fanfare_model::{Offset, PartitionId, ReplicaId, Stream};
@@ -29,7 +25,7 @@ use crate::{
     forwarding::{self, ForwardingParts},
     index_keys,
     machine::{Machine, MachineParts},
-    quota::Quotas,
+    quota::{GrowthCredit, Quotas},
     reader::{Reader, ReaderParts},
     retention_policy::RetentionPolicy,
     writer::{Writer, WriterParts},
@@ -121,7 +117,9 @@ impl Partition {
         let (writer, requests) = mpsc::channel(QUEUE_BATCHES_MAX);
         let (forwarder, waiting) = mpsc::channel(QUEUE_BATCHES_MAX);
         let (stop, writer_finished) = (CancellationToken::new(), CancellationToken::new());
-        let holds_shares = Arc::new(AtomicBool::new(false));
+        let retention = RetentionPolicy { age_ms: options.retention_ms, bytes_max: options.retention_bytes };
+        let credit = Arc::new(GrowthCredit::default());
+        credit.grant(retention.credit_bytes(&group.log().segments()), false);
         let limits = budgets.append_limits().filter(|_| id.stream == Stream::Events);
         let parts = WriterParts {
             id,
@@ -133,7 +131,7 @@ impl Partition {
             hash_seed,
             quotas: options.quota.map(|of_stream| Quotas {
                 of_stream,
-                holds_shares: holds_shares.clone(),
+                credit: credit.clone(),
                 of_accounts: limits.clone(),
             }),
             entry_bytes_max: options.entry_bytes_max as usize,
@@ -169,9 +167,9 @@ impl Partition {
             appends,
             commands,
             reader: Reader::new(group.clone(), reader),
-            retention: RetentionPolicy { age_ms: options.retention_ms, bytes_max: options.retention_bytes },
+            retention,
             quota: options.quota,
-            holds_shares,
+            credit,
             writer_finished,
             _stop_on_drop: stop.drop_guard(),
             group,

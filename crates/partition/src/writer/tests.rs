@@ -97,11 +97,7 @@ impl Replica {
             // Nobody takes what is passed on: it is refused.
             forwarder: mpsc::channel(1).0,
             hash_seed,
-            quotas: quota.map(|of_stream| Quotas {
-                of_stream,
-                holds_shares: Arc::default(),
-                of_accounts: None,
-            }),
+            quotas: quota.map(|of_stream| Quotas { of_stream, credit: Arc::default(), of_accounts: None }),
             entry_bytes_max: 1 << 20,
             disk_reserve_bytes: RESERVE_BYTES,
             tasks: TaskTracker::new(),
@@ -467,7 +463,7 @@ async fn account_over_its_share_is_refused_while_the_stream_is_full_and_others_a
     let mut node =
         Replica::alone_with(MemoryFileSystem::default(), (PartitionId::events(0), Some(quota))).await;
     node.commit(None, &["a", "b", "c", "d"]).await.expect("nobody else needs the room");
-    node.writer.parts.quotas.as_mut().unwrap().holds_shares = Arc::new(true.into());
+    node.writer.parts.quotas.as_mut().unwrap().credit.grant(u64::MAX, true);
     let refused = node.commit(None, &["e"]).await;
     assert!(matches!(refused, Err(AppendError::OverQuota { .. })), "{refused:?}");
     let (mut request, pending) = node.request(None, &["f", "g"]);
@@ -487,4 +483,24 @@ async fn an_accounts_own_limit_holds_although_the_stream_has_room() {
     node.commit(None, &["b"]).await.unwrap();
     let refused = node.commit(None, &["c"]).await;
     assert!(matches!(refused, Err(AppendError::OverQuota { .. })), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flood_beside_another_account_ends_with_its_credit_if_no_trim_is_decided() {
+    let event_bytes = usage::bytes_of(1, 2);
+    let quota = Some(Quota::Share { account_bytes_max: event_bytes });
+    let mut node = Replica::alone_with(MemoryFileSystem::default(), (PartitionId::events(0), quota)).await;
+    for id in ["a", "b", "c"] {
+        node.commit(None, &[id]).await.expect("an account that is alone needs no credit");
+    }
+    let (mut request, pending) = node.request(None, &["d"]);
+    request.batch.account = AccountId::from_bytes([2; 16]);
+    node.writer.hand_over(request).await;
+    node.settle().await;
+    pending.outcome().expect("an account within its share needs no credit");
+    assert!(matches!(node.commit(None, &["e"]).await, Err(AppendError::OverQuota { .. })));
+
+    node.writer.parts.quotas.as_ref().unwrap().credit.grant(event_bytes, false);
+    node.commit(None, &["e", "f"]).await.expect("a batch may be larger than the credit");
+    assert!(matches!(node.commit(None, &["g"]).await, Err(AppendError::OverQuota { .. })));
 }

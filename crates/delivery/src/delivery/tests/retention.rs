@@ -102,7 +102,7 @@ async fn flood(world: &World, partition: &Partition, number: usize) -> Result<()
     // The dedup window is short, and nothing within it is trimmed.
     world.machine.clock.0.fetch_add(20, Ordering::Relaxed);
     partition.append(batch.finish())?.committed().await?;
-    // The log is so small that the flood could fill it while the leader's thread waits for a core.
+    // The log is so small that the flood could spend its credit while the leader's thread waits for a core.
     let (slot, end) =
         (world.delivery.slot(partition).unwrap(), partition.positions().borrow().high_watermark);
     let seen = async {
