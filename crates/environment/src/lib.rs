@@ -19,7 +19,7 @@ use std::{io, sync::Arc};
 pub use self::planted::plant;
 pub use self::{
     blocking::BlockingPool,
-    clock::Clock,
+    clock::{Clock, ManualClock},
     majority_clock::MajorityClock,
     planted::{Bug, planted},
     random::Random,

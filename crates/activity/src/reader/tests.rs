@@ -1,14 +1,8 @@
 //! Lists of a log that has left memory and is far larger than a page may read.
 
-use std::{
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+use std::{path::Path, sync::Arc};
 
-use fanfare_environment::{Clock, Environment};
+use fanfare_environment::{Clock, Environment, ManualClock};
 use fanfare_log::{MemoryFileSystem, Store, StoreOptions};
 use fanfare_model::{EventIdHash, KeyHash, ReplicaId};
 use fanfare_partition::{
@@ -29,19 +23,7 @@ use crate::{
 const DEADLINE: Duration = Duration::from_secs(60);
 const FIRST_MS: u64 = 1_000_000;
 
-struct SetClock(AtomicU64);
-
-impl Clock for SetClock {
-    fn unix_ms(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    fn monotonic(&self) -> Duration {
-        Duration::from_millis(self.unix_ms())
-    }
-}
-
-async fn open(clock: Arc<SetClock>) -> Partition {
+async fn open(clock: Arc<ManualClock>) -> Partition {
     let environment = Environment::system().with_clock(clock);
     let options = StoreOptions {
         segment_bytes: 1 << 20,
@@ -114,10 +96,10 @@ fn attempt(id: &str, second: u64, owner: u8, outcome: AttemptOutcome) -> Attempt
 
 /// A large delivery of the first route in each of 80 seconds, and a few other attempts.
 async fn filled() -> Partition {
-    let clock = Arc::new(SetClock(FIRST_MS.into()));
+    let clock = Arc::new(ManualClock::at(FIRST_MS));
     let partition = open(clock.clone()).await;
     for second in 0..80 {
-        clock.0.store(at(second).0, Ordering::Relaxed);
+        clock.advance_ms(at(second).0 - clock.unix_ms());
         let large = AttemptRecord {
             answer: "x".repeat(128 << 10),
             ..attempt(&second.to_string(), second, 1, Delivered)

@@ -20,10 +20,7 @@ mod retention;
 use std::{
     collections::BTreeMap,
     path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
 };
 
 use fanfare_catalog::{
@@ -31,6 +28,7 @@ use fanfare_catalog::{
     ViewStorage,
 };
 use fanfare_cluster::{AppendForwarder, Location, Locations, NoForwarder};
+use fanfare_environment::ManualClock;
 use fanfare_log::{MemoryFileSystem, Store, StoreOptions, memory::Keep};
 use fanfare_model::{
     DeliverySettings, Event, KeyHash, Offset, ReplicaId, Secret, Sink, SinkConfig, StartAt, SubscribedType,
@@ -54,24 +52,12 @@ const DEADLINE: Duration = Duration::from_secs(30);
 const PARTITIONS: u16 = 2;
 const WINDOW: usize = 16;
 
-struct TestClock(AtomicU64);
-
-impl fanfare_environment::Clock for TestClock {
-    fn unix_ms(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    fn monotonic(&self) -> Duration {
-        Duration::from_millis(self.0.load(Ordering::Relaxed))
-    }
-}
-
 /// What survives a crash.
 struct Machine {
     fs: MemoryFileSystem,
     dir: tempfile::TempDir,
     network: Network,
-    clock: Arc<TestClock>,
+    clock: Arc<ManualClock>,
     forwarder: Arc<dyn AppendForwarder>,
     setup: Setup,
 }
@@ -171,7 +157,7 @@ impl World {
             fs: MemoryFileSystem::default(),
             dir: tempfile::tempdir().unwrap(),
             network: Network::default(),
-            clock: Arc::new(TestClock(AtomicU64::new(1_000_000))),
+            clock: Arc::new(ManualClock::at(1_000_000)),
             forwarder,
             setup,
         };

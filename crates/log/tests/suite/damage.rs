@@ -1,15 +1,11 @@
 //! Damaged bytes: detected or, above what was ever recorded as synced, a torn tail. Never wrong data.
 use std::{
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-        mpsc,
-    },
+    sync::{Arc, mpsc},
     time::{Duration, Instant},
 };
 
-use fanfare_environment::{Clock, Environment};
+use fanfare_environment::{Environment, ManualClock};
 use fanfare_log::{FileSystem, Frame, MemoryFileSystem, OpenError, ReadError, Store, memory::Keep};
 
 use crate::support::{
@@ -347,20 +343,6 @@ fn a_corrupt_log_says_where_and_which_offsets_and_leaves_the_others_open() {
     append_range(&other, 1..3, 1, 10);
 }
 
-/// Milliseconds that pass when a test says so.
-#[derive(Default)]
-struct ManualClock(AtomicU64);
-
-impl Clock for ManualClock {
-    fn unix_ms(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    fn monotonic(&self) -> Duration {
-        Duration::from_millis(self.unix_ms())
-    }
-}
-
 #[test]
 fn synced_frames_of_a_killed_process_are_protected_after_ten_milliseconds() {
     let (fs, clock) = (MemoryFileSystem::default(), Arc::new(ManualClock::default()));
@@ -380,7 +362,7 @@ fn synced_frames_of_a_killed_process_are_protected_after_ten_milliseconds() {
     };
     assert!(matches!(found_after(Keep::All), Found::Prefix), "no time has passed: nothing is recorded");
 
-    clock.0.store(10, Ordering::Relaxed);
+    clock.advance_ms(10);
     let deadline = Instant::now() + DEADLINE;
     while !matches!(found_after(Keep::All), Found::Corrupt) {
         assert!(Instant::now() < deadline, "the synced end is not written");

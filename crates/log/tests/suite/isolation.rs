@@ -4,13 +4,11 @@ use std::{
     time::Duration,
 };
 
-use fanfare_environment::Environment;
+use fanfare_environment::{Environment, ManualClock};
 use fanfare_log::{Log, OnDurable, Position, RollPolicy, Store, StoreOptions};
 
 use crate::{
-    support::{
-        LOG, ManualClock, REPLICA, append, append_range, frame, options, read_all, roll, timeless, wait,
-    },
+    support::{LOG, REPLICA, append, append_range, frame, options, read_all, roll, timeless, wait},
     watched::{BACKGROUND, CallKind, FLUSHER, WatchedFileSystem},
 };
 
@@ -206,11 +204,11 @@ fn a_stalled_disk_is_noticed_while_it_stalls() {
     let tell = answered.clone();
     log.append(vec![frame(1, 1, 10)], Box::new(move |_| tell.send(()).unwrap_or_default()));
     fs.wait_until_held();
-    clock.advance(Duration::from_millis(1500));
+    clock.advance_ms(1500);
     assert_eq!(store.oldest_unsynced(), Duration::from_millis(1500));
     // A later request does not make the stall look shorter.
     other.save_vote(vec![1], Box::new(move |_| answered.send(()).unwrap_or_default()));
-    clock.advance(Duration::from_millis(500));
+    clock.advance_ms(500);
     assert_eq!(store.oldest_unsynced(), Duration::from_secs(2));
     drop(hold);
     answers.recv().expect("durable");

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use fanfare_environment::{Clock, Environment, Random};
+use fanfare_environment::{Environment, ManualClock, Random};
 use fanfare_log::{
     Fatal, Frame, Log, MemoryFileSystem, NewFrame, OnDurable, OpenError, Payload, Position, RollPolicy,
     Store, StoreOptions, memory::Keep,
@@ -70,27 +70,6 @@ pub(crate) fn open_in(
     options: StoreOptions,
 ) -> Result<Store, OpenError> {
     Store::open(environment, Arc::new(fs.clone()), Path::new(DIR), options, Box::new(|_| {}))
-}
-
-/// A clock that stands still until a test sets it, so that no deadline of the log passes by itself.
-#[derive(Default)]
-pub(crate) struct ManualClock(AtomicU64);
-
-impl ManualClock {
-    pub(crate) fn advance(&self, time: Duration) {
-        let time_ms = u64::try_from(time.as_millis()).expect("a short time");
-        self.0.fetch_add(time_ms, Ordering::SeqCst);
-    }
-}
-
-impl Clock for ManualClock {
-    fn unix_ms(&self) -> u64 {
-        self.0.load(Ordering::SeqCst)
-    }
-
-    fn monotonic(&self) -> Duration {
-        Duration::from_millis(self.0.load(Ordering::SeqCst))
-    }
 }
 
 /// The machine with a clock that stands still.

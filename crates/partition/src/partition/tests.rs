@@ -15,7 +15,7 @@ use std::{
     },
 };
 
-use fanfare_environment::{Clock, Environment};
+use fanfare_environment::{Clock, Environment, ManualClock};
 use fanfare_log::{MemoryFileSystem, StoreOptions, memory::Keep};
 use fanfare_model::{AccountId, EventIdHash, Offset, PartitionId, ReplicaId, Timestamp};
 use fanfare_raft::Host;
@@ -34,31 +34,13 @@ const ID: PartitionId = PartitionId { stream: fanfare_model::Stream::Events, ind
 const MEMORY: MemoryLimits =
     MemoryLimits { dedup_bytes_max: 1 << 20, queue_bytes_max: 16 << 20, read_cache_bytes_max: 4 << 20 };
 
-struct TestClock(AtomicU64);
-
-impl TestClock {
-    fn now(&self) -> Timestamp {
-        Timestamp(self.0.load(Ordering::Relaxed))
-    }
-}
-
-impl Clock for TestClock {
-    fn unix_ms(&self) -> u64 {
-        self.now().0
-    }
-
-    fn monotonic(&self) -> Duration {
-        Duration::from_millis(self.now().0)
-    }
-}
-
 /// A partition, its files, and its clock.
 struct Node {
     fs: MemoryFileSystem,
     store: fanfare_log::Store,
     host: Host,
     partition: Partition,
-    clock: Arc<TestClock>,
+    clock: Arc<ManualClock>,
 }
 
 fn open_store(fs: &MemoryFileSystem, options: &PartitionOptions) -> fanfare_log::Store {
@@ -111,7 +93,7 @@ impl Node {
         now: u64,
     ) -> Self {
         let store = open_store(&fs, &options);
-        let clock = Arc::new(TestClock(AtomicU64::new(now)));
+        let clock = Arc::new(ManualClock::at(now));
         let host = Host::without_peers(store.clone(), Environment::system().with_clock(clock.clone()));
         let alone = PartitionReplica::alone(id, ReplicaId(1), &host);
         let budgets = Budgets::new(memory, 1);
@@ -132,14 +114,14 @@ impl Node {
 
     async fn crash_with(self, options: PartitionOptions) -> Self {
         let fs = self.fs.crashed(|_| Keep::Nothing);
-        let now = self.clock.now().0;
+        let now = self.clock.unix_ms();
         drop(self);
         Self::open(fs, options, now).await
     }
 
     /// An orderly stop and start.
     async fn restart(self) -> Self {
-        let now = self.clock.now().0;
+        let now = self.clock.unix_ms();
         Self::open(self.stop().await, options(), now).await
     }
 
@@ -150,7 +132,7 @@ impl Node {
     }
 
     fn pass(&self, millis: u64) {
-        self.clock.0.fetch_add(millis, Ordering::Relaxed);
+        self.clock.advance_ms(millis);
     }
 
     async fn append(&self, batch: RecordBatch) -> Appended {

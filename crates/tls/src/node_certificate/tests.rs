@@ -1,33 +1,15 @@
-use std::{
-    fs,
-    os::unix::fs::symlink,
-    path::Path,
-    sync::atomic::{AtomicU64, Ordering},
-};
+use std::{fs, os::unix::fs::symlink, path::Path};
 
-use fanfare_environment::Clock;
+use fanfare_environment::ManualClock;
 use fanfare_testkit::{Authority, PemCertificate, eventually};
 use tempfile::TempDir;
 use tokio_util::task::TaskTracker;
 
 use super::*;
 
-/// A wall clock that a test sets.
-struct WallClock(AtomicU64);
-
-impl Clock for WallClock {
-    fn unix_ms(&self) -> u64 {
-        self.0.load(Ordering::SeqCst)
-    }
-
-    fn monotonic(&self) -> Duration {
-        Duration::from_millis(self.unix_ms())
-    }
-}
-
 fn at(text: &str) -> Environment {
     let time: Timestamp = text.parse().unwrap();
-    let clock = WallClock(AtomicU64::new(time.as_millisecond().try_into().unwrap()));
+    let clock = ManualClock::at(time.as_millisecond().try_into().unwrap());
     Environment::system().with_clock(Arc::new(clock))
 }
 

@@ -60,7 +60,7 @@ async fn events_that_expire_while_the_catalog_is_unknown_become_dead_letters() {
         .unwrap()
         .unwrap();
     drop((positions, home));
-    world.machine.clock.0.fetch_add(120_000, Ordering::Relaxed);
+    world.machine.clock.advance_ms(120_000);
     let world = world.crash_ahead_of_the_catalog(&orders, 2).await;
     world.change_the_catalog(2).await;
     let stats = world.stats_when(&orders, |stats| stats.dead_lettered > 50).await;

@@ -256,7 +256,7 @@ async fn a_start_time_in_a_damaged_part_of_the_log_delays_no_other_subscription(
     let started = Timestamp(world.machine.clock.unix_ms());
     for start in (0..1_000).step_by(10) {
         world.publish("order", &KEYS, start..start + 10).await;
-        world.machine.clock.0.fetch_add(1, Ordering::Relaxed);
+        world.machine.clock.advance_ms(1);
     }
     world.settled(&orders, 1_000).await;
     let home = world.home(&orders).clone();

@@ -72,7 +72,7 @@ async fn event_over_quota_is_held_until_a_trim_makes_room() {
     assert_eq!((held.pending, held.dead_lettered, held.expired), (1, 0, 0));
     assert!(!world.is_over_quota(&orders, OTHER).await, "the quota is each account's own");
 
-    world.machine.clock.0.fetch_add(120_000, Ordering::Relaxed);
+    world.machine.clock.advance_ms(120_000);
     let settled = world.settled(&orders, 2).await;
     assert_eq!((settled.delivered, settled.dead_lettered), (1, 1));
     assert!(world.dead_letters.positions().borrow().log_start > Offset::ZERO, "old dead letters are trimmed");
@@ -89,7 +89,7 @@ async fn event_over_quota_expires_with_its_reason_when_retention_overtakes_it() 
     let held = world.stats_when(&orders, |stats| stats.matched == 200 && stats.dead_lettered > 0).await;
     assert_eq!((held.dead_lettered + held.pending, held.expired), (200, 0));
 
-    world.machine.clock.0.fetch_add(120_000, Ordering::Relaxed);
+    world.machine.clock.advance_ms(120_000);
     let after = world.stats_when(&orders, |stats| stats.expired > 50).await;
     assert_eq!(after.reasons.get("dead_letter_budget"), Some(&after.expired));
     assert_eq!(dead_letters(&world, &orders).await.len() as u64, after.dead_lettered);
@@ -125,7 +125,7 @@ async fn event_with_a_dead_letter_from_before_a_crash_is_not_refused_over_the_qu
     world.stats_when(&orders, |stats| stats.dead_lettered == 2).await;
     assert_eq!(dead_letters(&world, &orders).await.len(), 2);
     // The dedup window of the stream forgets them.
-    world.machine.clock.0.fetch_add(10_000, Ordering::Relaxed);
+    world.machine.clock.advance_ms(10_000);
 
     world.machine.setup.delivery.advance_interval_ms = 20;
     let world = world.crash().await;

@@ -161,7 +161,7 @@ async fn event_with_a_dead_letter_from_before_a_crash_is_not_delivered_after_it(
     world.sink("orders").heal_key(poison);
     world.stats_when(&orders, |stats| stats.delivered == 1).await;
     // The dedup window of the stream forgets the dead letter.
-    world.machine.clock.0.fetch_add(10_000, Ordering::Relaxed);
+    world.machine.clock.advance_ms(10_000);
 
     world.machine.setup.delivery.advance_interval_ms = 20;
     let world = world.crash().await;
@@ -194,10 +194,10 @@ async fn account_of_a_deleted_subscription_is_read_for_seven_days_and_through_a_
     let foreign = AccountId::from_bytes([7; 16]);
     assert!(world.delivery.stats(foreign, orders.id).unwrap().is_none());
 
-    world.machine.clock.0.fetch_add(6 * DAY_MS, Ordering::Relaxed);
+    world.machine.clock.advance_ms(6 * DAY_MS);
     let world = world.restart().await;
     assert_eq!(world.stats(&orders).cancelled, 30);
-    world.machine.clock.0.fetch_add(2 * DAY_MS, Ordering::Relaxed);
+    world.machine.clock.advance_ms(2 * DAY_MS);
     let world = world.restart().await;
     assert!(world.delivery.stats(orders.account, orders.id).unwrap().is_none());
 }

@@ -13,7 +13,7 @@ async fn events_past_retention_become_dead_letters_before_the_log_is_trimmed() {
         world.publish("order", &KEYS, start..start + 10).await;
     }
     world.stats_when(&orders, |stats| stats.matched == 400 && stats.state == State::SinkDown).await;
-    world.machine.clock.0.fetch_add(120_000, Ordering::Relaxed);
+    world.machine.clock.advance_ms(120_000);
     let stats = world.stats_when(&orders, |stats| stats.dead_lettered > 100).await;
     assert_eq!(stats.delivered, 0);
     let trimmed = async |partition: &Partition| {
@@ -45,7 +45,7 @@ async fn dead_letters_follow_the_retention_of_their_own_stream() {
         world.publish("order", &KEYS, start..start + 10).await;
     }
     world.deliver_until_given_up(&orders, 100, 100).await;
-    world.machine.clock.0.fetch_add(120_000, Ordering::Relaxed);
+    world.machine.clock.advance_ms(120_000);
     let mut ticks = interval(Duration::from_millis(5));
     let trimmed = async {
         loop {
@@ -85,7 +85,7 @@ async fn log_is_trimmed_while_progress_of_new_events_is_not_replicated() {
         world.stats_when(&orders, |stats| stats.delivered == count && count - replicated() < 8).await;
         waiting = count - replicated();
     }
-    world.machine.clock.0.fetch_add(120_000, Ordering::Relaxed);
+    world.machine.clock.advance_ms(120_000);
     let mut positions = partition.positions();
     let trimmed = positions.wait_for(|positions| positions.log_start > Offset::ZERO);
     timeout(DEADLINE, trimmed).await.expect("the log is trimmed").unwrap();
@@ -100,7 +100,7 @@ async fn flood(world: &World, partition: &Partition, number: usize) -> Result<()
     let mut batch = RecordBatchBuilder::new(AccountId::from_bytes([9; 16]), shard.epoch);
     batch.push(&bytes, event.id_hash(), event.key_hash());
     // The dedup window is short, and nothing within it is trimmed.
-    world.machine.clock.0.fetch_add(20, Ordering::Relaxed);
+    world.machine.clock.advance_ms(20);
     partition.append(batch.finish())?.committed().await?;
     // The log is so small that the flood could spend its credit while the leader's thread waits for a core.
     let (slot, end) =
@@ -199,7 +199,7 @@ async fn a_paused_node_sends_nothing_and_gives_nothing_up_until_it_starts_withou
     for start in (0..400).step_by(10) {
         world.publish("order", &KEYS, start..start + 10).await;
         // All that is older exceeds the retention, and the next check finds it.
-        world.machine.clock.0.fetch_add(10_000, Ordering::Relaxed);
+        world.machine.clock.advance_ms(10_000);
         let matched = u64::try_from(start + 10).unwrap();
         world.stats_when(&orders, |stats| stats.matched == matched && stats.state == State::NodePaused).await;
     }

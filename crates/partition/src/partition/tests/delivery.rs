@@ -118,7 +118,7 @@ async fn start_by_time_is_clamped_to_the_retained_log() {
     let node = Node::new().await;
     let mut times = Vec::new();
     for events in [["a", "b"], ["c", "d"], ["e", "f"]] {
-        times.push(node.clock.now());
+        times.push(Timestamp(node.clock.unix_ms()));
         node.append(batch(1, &events)).await;
         node.pass(50);
     }
@@ -130,7 +130,7 @@ async fn start_by_time_is_clamped_to_the_retained_log() {
         (times[1], 2, Some(2)),
         (Timestamp(times[1].0 + 1), 4, Some(4)),
         (times[2], 4, Some(4)),
-        (node.clock.now(), 6, None),
+        (Timestamp(node.clock.unix_ms()), 6, None),
         (Timestamp(u64::MAX), 6, None),
     ];
     for ((time, from, matched_to), number) in cases.into_iter().zip(1..) {

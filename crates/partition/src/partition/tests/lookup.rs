@@ -133,7 +133,7 @@ async fn open(files: &Counting) -> Node {
         fatal,
     )
     .unwrap();
-    let clock = Arc::new(TestClock(AtomicU64::new(1_000_000)));
+    let clock = Arc::new(ManualClock::at(1_000_000));
     let host = Host::without_peers(store.clone(), Environment::system().with_clock(clock.clone()));
     let budgets = Budgets::new(MEMORY, 1);
     let alone = PartitionReplica::alone(ID, ReplicaId(1), &host);

@@ -16,7 +16,7 @@ fn founders() -> Vec<Member> {
 
 /// Opens the replica of one node; the network leads to it from then on.
 async fn open(network: &MemoryNetwork, number: u64, fs: MemoryFileSystem) -> Node {
-    let clock = Arc::new(TestClock(AtomicU64::new(1_000_000)));
+    let clock = Arc::new(ManualClock::at(1_000_000));
     let store = open_store(&fs, &options());
     let environment = Environment::system().with_clock(clock.clone());
     let host = Host::new(
