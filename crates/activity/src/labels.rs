@@ -116,6 +116,12 @@ impl AttemptFilter {
             outcomes: outcomes.to_vec(),
         }
     }
+
+    fn accepts(&self, subscription: &str, sink: &str, outcome: AttemptOutcome) -> bool {
+        self.subscription.as_ref().is_none_or(|id| id == subscription)
+            && self.sink.as_ref().is_none_or(|id| id == sink)
+            && (self.outcomes.is_empty() || self.outcomes.contains(&outcome))
+    }
 }
 
 impl RecordFilter<AttemptRecord> for AttemptFilter {
@@ -134,14 +140,12 @@ impl RecordFilter<AttemptRecord> for AttemptFilter {
     fn skips(&self, stored: &StoredEvent, times: &Range<Timestamp>) -> bool {
         self.event.as_ref().is_some_and(|(_, key)| *key != stored.header.key)
             || AttemptHead::parse(&stored.bytes).is_some_and(|head| {
-                !times.contains(&head.time)
-                    || self.subscription.as_ref().is_some_and(|id| id != head.subscription)
-                    || self.sink.as_ref().is_some_and(|id| id != head.sink)
-                    || !self.outcomes.is_empty() && !self.outcomes.contains(&head.outcome)
+                !times.contains(&head.time) || !self.accepts(head.subscription, head.sink, head.outcome)
             })
     }
 
     fn chooses(&self, attempt: &AttemptRecord) -> bool {
         self.event.as_ref().is_none_or(|(id, _)| *id == attempt.event.id)
+            && self.accepts(&attempt.subscription.to_string(), &attempt.sink.to_string(), attempt.outcome)
     }
 }

@@ -168,3 +168,20 @@ async fn rare_attempts_are_found_within_the_budget_of_one_page() {
         assert_eq!(list(&partition, ActivityQuery { limit: 1, ..query }, &filter).await.0, expected);
     }
 }
+
+#[test]
+fn a_filter_judges_decoded_attempts_without_the_help_of_their_heads() {
+    let filter = AttemptFilter::new(Some(route(1).subscription), None, None, &[Retry]);
+    let attempts = [attempt("a", 0, 1, Retry), attempt("a", 0, 2, Retry), attempt("a", 0, 1, Delivered)];
+    assert_eq!(attempts.map(|attempt| filter.chooses(&attempt)), [true, false, false]);
+}
+
+#[test]
+fn labels_stay_as_stored_indexes_have_them() {
+    let sink = route(1).sink;
+    for (outcomes, class) in [(&[][..], 1), (&[Retry, Rejected], 2), (&[Delivered], 3), (&[Retry], 4)] {
+        let label = AttemptFilter::new(None, Some(sink), None, outcomes).label();
+        let stored = KeyHash(KeyHash::of(&sink.to_string()).0 ^ class);
+        assert_eq!(label, Some(stored), "other labels need another RecordLabels::VERSION");
+    }
+}
