@@ -5,6 +5,7 @@
 //! printable excerpt.
 
 mod answer;
+mod burst;
 mod pool;
 
 use std::{sync::Arc, time::Duration};
@@ -63,5 +64,10 @@ impl HttpClient {
     #[cfg(test)]
     pub(crate) fn set_idle_max(&mut self, idle_max: Duration) {
         self.pool.set_idle_max(idle_max);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_reuse_wait_max(&mut self, wait_max: Duration) {
+        self.pool.set_reuse_wait_max(wait_max);
     }
 }

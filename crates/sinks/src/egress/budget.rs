@@ -44,6 +44,8 @@ impl Default for ConnectionLimits {
 #[derive(Clone)]
 pub(crate) struct EgressBudget {
     connections: FairLimiter<AccountId>,
+    /// From so many open connections on, sinks prefer to wait for those that they have.
+    scarce_from: usize,
     /// From so many open connections on, each new one has a sink close its idle ones.
     evict_from: usize,
     evictions: Arc<Notify>,
@@ -58,6 +60,7 @@ impl EgressBudget {
         Self {
             environment,
             connections: FairLimiter::new(limits.connections_max, limits.account_connections_max),
+            scarce_from: limits.connections_max - limits.connections_max / 4,
             evict_from: limits.connections_max - limits.connections_max / 8,
             evictions: Arc::default(),
             lookups: FairLimiter::new(LOOKUPS_MAX, LOOKUPS_MAX),
@@ -114,6 +117,11 @@ impl AccountBudget {
     /// Ends when idle connections have to make room for a new one of any account; first for the sink that has waited longest.
     pub(crate) async fn evicted(&self) {
         self.budget.evictions.notified().await;
+    }
+
+    /// True while the node has so many connections open that further ones soon evict those of other sinks.
+    pub(crate) fn is_scarce(&self) -> bool {
+        self.budget.connections.used() >= self.budget.scarce_from
     }
 
     /// True while a request of the account waits for a connection.

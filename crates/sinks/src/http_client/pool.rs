@@ -18,9 +18,13 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout_at};
-use tokio_util::task::TaskTracker;
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout_at},
+};
+use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
+use super::burst::Burst;
 use crate::{
     Failure, MaySend,
     egress::{AccountBudget, AnswerText, ConnectionPermit, Connector, DialError, OpenConnection},
@@ -28,6 +32,8 @@ use crate::{
 
 /// Shorter than the 5 s after which many servers close, so that a request rarely meets a closing connection.
 const IDLE_MAX: Duration = Duration::from_secs(4);
+/// Time from the start of a burst in which its requests wait for a busy connection, if connections are scarce.
+const REUSE_WAIT_MAX: Duration = Duration::from_millis(250);
 const CONNECTIONS_IDLE_MAX: usize = 256;
 /// Read buffer of a connection, and so the limit of an answer's head.
 const BUFFER_BYTES_MAX: usize = 16 * 1024;
@@ -37,12 +43,23 @@ pub(super) struct PooledConnection {
     pub(super) answer_text: AnswerText,
 }
 
+/// The right to one connection, which counts as the pool's from before it is dialled.
+pub(super) struct DialPermit {
+    _budget: ConnectionPermit,
+    _counted: TaskTrackerToken,
+}
+
 pub(super) struct Pool {
     connector: Connector,
     origin: Uri,
     idle: Arc<Mutex<Idle>>,
     idle_max: Duration,
     tasks: TaskTracker,
+    /// One token for each [`DialPermit`].
+    connections: TaskTracker,
+    returned: Notify,
+    reuse_wait_max: Duration,
+    burst: Mutex<Burst>,
 }
 
 /// Connections without a request, the longest idle first.
@@ -86,7 +103,17 @@ impl From<DialError> for RequestError {
 
 impl Pool {
     pub(super) fn new(connector: Connector, origin: Uri) -> Self {
-        Self { connector, origin, idle: Arc::default(), idle_max: IDLE_MAX, tasks: TaskTracker::new() }
+        Self {
+            connector,
+            origin,
+            idle: Arc::default(),
+            idle_max: IDLE_MAX,
+            tasks: TaskTracker::new(),
+            connections: TaskTracker::new(),
+            returned: Notify::new(),
+            reuse_wait_max: REUSE_WAIT_MAX,
+            burst: Mutex::default(),
+        }
     }
 
     #[cfg(test)]
@@ -94,12 +121,37 @@ impl Pool {
         self.idle_max = idle_max;
     }
 
+    #[cfg(test)]
+    pub(super) fn set_reuse_wait_max(&mut self, wait_max: Duration) {
+        self.reuse_wait_max = wait_max;
+    }
+
     /// Waits until the account may have another connection; none if an idle one is there instead.
-    pub(super) async fn permit(&self) -> Result<Option<ConnectionPermit>, RequestError> {
-        if self.has_idle() {
+    pub(super) async fn permit(&self) -> Result<Option<DialPermit>, RequestError> {
+        let reuse_until = self.burst.lock().join(Instant::now()) + self.reuse_wait_max;
+        if self.has_idle() || self.wait_for_reuse(reuse_until).await {
             return Ok(None);
         }
-        self.connector.budget().connection().await.map(Some).map_err(RequestError::NoPermit)
+        self.dial_permit().await.map(Some)
+    }
+
+    /// True if a busy connection came back. Without this wait, the bursts of many sinks evict each other's connections, and
+    /// every request pays for a handshake.
+    async fn wait_for_reuse(&self, deadline: Instant) -> bool {
+        let returned = async {
+            while !self.has_idle() {
+                self.returned.notified().await;
+            }
+        };
+        !self.connections.is_empty()
+            && self.connector.budget().is_scarce()
+            && timeout_at(deadline, returned).await.is_ok()
+    }
+
+    async fn dial_permit(&self) -> Result<DialPermit, RequestError> {
+        let counted = self.connections.token();
+        let budget = self.connector.budget().connection().await.map_err(RequestError::NoPermit)?;
+        Ok(DialPermit { _budget: budget, _counted: counted })
     }
 
     /// Sends `request` and waits for the head of the answer until `deadline`. The connection can be
@@ -112,7 +164,7 @@ impl Pool {
         &self,
         request: impl Fn() -> Request<Full<Bytes>>,
         may_send: &MaySend<'_>,
-        permit: Option<ConnectionPermit>,
+        permit: Option<DialPermit>,
         deadline: Instant,
     ) -> Result<(Response<Incoming>, PooledConnection), RequestError> {
         let mut waiting = request();
@@ -134,10 +186,7 @@ impl Pool {
         let permit = match permit {
             Some(permit) => permit,
             // The idle connection went to another request meanwhile.
-            None => match timeout_at(deadline, self.connector.budget().connection()).await {
-                Ok(permit) => permit.map_err(RequestError::NoPermit)?,
-                Err(_) => return Err(RequestError::Timeout),
-            },
+            None => timeout_at(deadline, self.dial_permit()).await.map_err(|_| RequestError::Timeout)??,
         };
         let mut connection = self.connect(permit, deadline).await?;
         if !may_send() {
@@ -161,6 +210,7 @@ impl Pool {
             idle.connections.pop_front();
         }
         idle.connections.push_back(IdleConnection { idle_since: Instant::now(), connection });
+        self.returned.notify_one();
         if !idle.has_closer {
             idle.has_closer = true;
             self.tasks.spawn(close_idle_connections(
@@ -179,11 +229,7 @@ impl Pool {
         self.idle.lock().connections.iter().rev().any(|idle| idle.connection.requests.is_ready())
     }
 
-    async fn connect(
-        &self,
-        permit: ConnectionPermit,
-        deadline: Instant,
-    ) -> Result<PooledConnection, RequestError> {
+    async fn connect(&self, permit: DialPermit, deadline: Instant) -> Result<PooledConnection, RequestError> {
         let limit = deadline.saturating_duration_since(Instant::now());
         let OpenConnection { stream, answer_text } = self.connector.connect(&self.origin, limit).await?;
         let (requests, driver) = http1::Builder::new()

@@ -3,7 +3,7 @@
 use fanfare_model::AccountId;
 
 use super::*;
-use crate::egress::{ConnectionLimits, EgressBudget};
+use crate::egress::{ConnectionLimits, ConnectionPermit, EgressBudget};
 
 const NEIGHBOUR: AccountId = AccountId::from_bytes([2; 16]);
 
@@ -65,4 +65,38 @@ async fn an_idle_connection_gives_its_place_to_another_account() {
     Arc::get_mut(&mut idle).unwrap().client.set_idle_max(Duration::from_secs(3600));
     assert_eq!(attempt_one(&idle).await, Outcome::OK);
     assert_eq!(attempt_one(&sink_of(NEIGHBOUR, &budget, &receiver.url())).await, Outcome::OK);
+}
+
+/// A budget of 64 connections, and the permits of so many other accounts.
+async fn budget_beside(others: u8) -> (EgressBudget, Vec<ConnectionPermit>) {
+    let limits = ConnectionLimits { connections_max: 64, account_connections_max: 8 };
+    let (budget, mut permits) = (EgressBudget::new(limits, Environment::system()), Vec::new());
+    for other in 100..100 + others {
+        permits.push(budget.of(AccountId::from_bytes([other; 16])).connection().await.unwrap());
+    }
+    (budget, permits)
+}
+
+#[tokio::test]
+async fn a_burst_shares_one_connection_only_while_connections_are_scarce() {
+    for (others, connections) in [(0, 3), (48, 1)] {
+        let ((budget, _permits), receiver) = (budget_beside(others).await, Receiver::answering(200).await);
+        let mut sink = sink_of(fixture::ACCOUNT, &budget, &receiver.url());
+        Arc::get_mut(&mut sink).unwrap().client.set_reuse_wait_max(Duration::from_secs(60));
+        let outcomes = tokio::join!(attempt_one(&sink), attempt_one(&sink), attempt_one(&sink));
+        assert_eq!(outcomes, (Outcome::OK, Outcome::OK, Outcome::OK));
+        assert_eq!(receiver.connections(), connections);
+    }
+}
+
+#[tokio::test]
+async fn a_request_dials_in_spite_of_scarcity_when_the_busy_connection_hangs() {
+    let (budget, _permits) = budget_beside(48).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let sink = sink_of(fixture::ACCOUNT, &budget, &format!("http://{}/", listener.local_addr().unwrap()));
+    tokio::select! {
+    outcome = attempt_one(&sink) => panic!("{outcome:?}"),
+    outcome = attempt_one(&sink) => panic!("{outcome:?}"),
+    _ = async { (listener.accept().await.unwrap(), listener.accept().await.unwrap()) } => {}
+    }
 }

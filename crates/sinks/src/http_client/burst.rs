@@ -1,0 +1,34 @@
+//! Tells the first requests after a pause from those of a sink that stays busy, as TCP's restart after idle does (RFC 5681, 4.1). Pure.
+
+use std::{ops::Range, time::Duration};
+
+use tokio::time::Instant;
+
+/// Time without a request that ends a burst.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+
+/// The times of the first and of the latest request since the last pause.
+#[derive(Default)]
+pub(super) struct Burst(Option<Range<Instant>>);
+
+impl Burst {
+    /// Adds a request, and answers the start of its burst.
+    pub(super) fn join(&mut self, now: Instant) -> Instant {
+        let start =
+            self.0.take().filter(|burst| now < burst.end + PAUSE_MIN).map_or(now, |burst| burst.start);
+        self.0 = Some(start..now);
+        start
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_pause_starts_another_burst() {
+        let (mut burst, origin) = (Burst::default(), Instant::now());
+        let at = |ms| origin + Duration::from_millis(ms);
+        assert_eq!([0, 999, 1998, 2998, 3000].map(|ms| burst.join(at(ms))), [0, 0, 0, 2998, 2998].map(at));
+    }
+}
