@@ -1,9 +1,8 @@
 //! The run: how many events and kills, from which seed, on which node.
 
-use std::{env, fmt, time::SystemTime};
+use std::{fmt, time::SystemTime};
 
-use anyhow::Context;
-use fanfare_tests::{dice::Dice, receivers::Behaviour};
+use fanfare_tests::{dice::Dice, receivers::Behaviour, variables::number};
 
 pub(crate) const EVENT_TYPE: &str = "test.chaos.happened";
 /// Each account has a partition of its own.
@@ -59,11 +58,6 @@ impl Plan {
         kills.sort_unstable();
         Ok(Self { seed, events, kills, dice })
     }
-}
-
-fn number(variable: &str, otherwise: u64) -> anyhow::Result<u64> {
-    let given = env::var(variable).ok();
-    given.map_or(Ok(otherwise), |text| text.parse().with_context(|| format!("{variable}={text}")))
 }
 
 impl fmt::Display for Plan {

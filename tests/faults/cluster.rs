@@ -3,19 +3,19 @@
 use std::{
     cell::Cell,
     convert::Infallible,
-    env,
     future::pending,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, ensure};
-use fanfare_proto::v1::{GetClusterResponse, NodeState, ReplicaState};
+use fanfare_proto::v1::{GetClusterResponse, NodeState, ReplicaState, WebhookSink};
 use fanfare_testkit::eventually;
 use fanfare_tests::{
     acknowledged::Producers,
     client::Client,
     machine::{HOST, Machine},
     receiver::Receiver,
+    variables::number,
 };
 use tokio::time::interval;
 
@@ -75,8 +75,14 @@ impl Cluster {
         for machine in &machines {
             clients.push(Client::connect(machine.node.address().context("it runs")?, &key).await?);
         }
-        let subscription = clients[0].subscribe(EVENT_TYPE, &receiver.url()).await?;
-        let producers = Producers::start_at_pace(rest()?, PRODUCERS, EVENT_TYPE, clients.clone());
+        let rest = Duration::from_millis(number("FANFARE_FAULTS_REST_MS", REST_MS)?);
+        let batch = usize::try_from(number("FANFARE_FAULTS_BATCH", 1)?)?;
+        ensure!(batch > 0, "FANFARE_FAULTS_BATCH is at least 1");
+        let webhook =
+            WebhookSink { destination: receiver.url(), batch_events: batch > 1, ..WebhookSink::default() };
+        clients[0].create_type(EVENT_TYPE).await?;
+        let subscription = clients[0].subscribe_webhook(EVENT_TYPE, webhook).await?;
+        let producers = Producers::start_at_pace(rest, batch, PRODUCERS, EVENT_TYPE, clients.clone());
         let cluster = Self { machines, clients, producers, receiver, subscription };
         cluster.go_on(Duration::ZERO).await?;
         Ok(cluster)
@@ -144,12 +150,6 @@ impl Cluster {
     pub(crate) fn partition(&self) -> anyhow::Result<String> {
         Ok(format!("events/{}", self.producers.partition().context("an acknowledged event")?))
     }
-}
-
-fn rest() -> anyhow::Result<Duration> {
-    let given = env::var("FANFARE_FAULTS_REST_MS").ok();
-    let given = given.map(|text| text.parse().context("FANFARE_FAULTS_REST_MS is a number")).transpose()?;
-    Ok(Duration::from_millis(given.unwrap_or(REST_MS)))
 }
 
 /// Notes the moment at which `observer` first sees another leader of the partition than the node at `address`.

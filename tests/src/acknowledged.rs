@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use fanfare_proto::v1::Position;
+use fanfare_proto::{cloudevents::v1::CloudEvent, v1::Position};
 use fanfare_testkit::eventually;
 use parking_lot::Mutex;
 use tokio::{
@@ -30,7 +30,7 @@ const SOON: Duration = Duration::from_secs(5);
 /// Pause after a refusal.
 const RETRY: Duration = Duration::from_millis(5);
 
-/// Producers of numbered events, each of one key, one event at a time, each until it is acknowledged.
+/// Producers of numbered events, each with keys of its own. A key has one event at a time, sent until it is acknowledged.
 pub struct Producers {
     acknowledged: Arc<Mutex<BTreeMap<String, Position>>>,
     flow: Arc<Mutex<Flow>>,
@@ -71,13 +71,14 @@ impl Producers {
     /// Starts `count` producers. Each has one of `clients`, and tries an event with the next ones after a failure.
     #[must_use]
     pub fn start(count: usize, event_type: &'static str, clients: Vec<Client>) -> Self {
-        Self::start_at_pace(Duration::ZERO, count, event_type, clients)
+        Self::start_at_pace(Duration::ZERO, 1, count, event_type, clients)
     }
 
-    /// The same with a rest between the events of a producer.
+    /// The same with a rest between the requests of a producer, and with `batch_events` keys in each request.
     #[must_use]
     pub fn start_at_pace(
         rest: Duration,
+        batch_events: usize,
         count: usize,
         event_type: &'static str,
         clients: Vec<Client>,
@@ -87,9 +88,10 @@ impl Producers {
         let flow = Arc::new(Mutex::new(Flow::begin()));
         let failures = Arc::default();
         let mut producers = Self { acknowledged, flow, failures, stop, clients, tasks: JoinSet::new() };
-        for key in 0..count {
+        for index in 0..count {
             let producer = Producer {
-                key,
+                index,
+                batch_events,
                 event_type,
                 rest,
                 clients: producers.clients.subscribe(),
@@ -173,7 +175,8 @@ impl Producers {
 }
 
 struct Producer {
-    key: usize,
+    index: usize,
+    batch_events: usize,
     event_type: &'static str,
     rest: Duration,
     clients: watch::Receiver<Vec<Client>>,
@@ -185,11 +188,13 @@ struct Producer {
 
 impl Producer {
     async fn run(self) {
-        let subject = format!("key-{}", self.key);
+        let keys = self.index * self.batch_events..(self.index + 1) * self.batch_events;
         for number in 0_u64.. {
-            let id = format!("{subject}-{number:06}");
             let data = serde_json::json!({ "number": number });
-            for next in self.key.. {
+            let numbered =
+                |key| event(self.event_type, &format!("key-{key}-{number:06}"), &format!("key-{key}"), &data);
+            let mut open: Vec<_> = keys.clone().map(numbered).collect();
+            for next in self.index.. {
                 if self.stop.load(Ordering::Relaxed) {
                     return;
                 }
@@ -197,10 +202,10 @@ impl Producer {
                     let clients = self.clients.borrow();
                     clients[next % clients.len()].clone()
                 };
-                let attempt = client.publish(event(self.event_type, &id, &subject, &data));
-                if let Ok(Ok(response)) = timeout(CALL_TIMEOUT, attempt).await {
-                    self.acknowledged.lock().insert(id, response.position.expect("a position"));
-                    self.flow.lock().add();
+                if let Ok(Some(positions)) = timeout(CALL_TIMEOUT, publish(&client, &open)).await {
+                    open = self.note_acknowledged(open, positions);
+                }
+                if open.is_empty() {
                     break;
                 }
                 self.failures.fetch_add(1, Ordering::Relaxed);
@@ -211,6 +216,38 @@ impl Producer {
             }
         }
     }
+
+    /// Answers the events that have no position.
+    fn note_acknowledged(
+        &self,
+        events: Vec<CloudEvent>,
+        positions: Vec<Option<Position>>,
+    ) -> Vec<CloudEvent> {
+        assert_eq!(events.len(), positions.len(), "one result for each event");
+        let mut refused = Vec::new();
+        for (event, position) in events.into_iter().zip(positions) {
+            if let Some(position) = position {
+                self.acknowledged.lock().insert(event.id, position);
+                self.flow.lock().add();
+            } else {
+                refused.push(event);
+            }
+        }
+        refused
+    }
+}
+
+/// A position for each event that was stored; none at all if the call failed.
+async fn publish(client: &Client, events: &[CloudEvent]) -> Option<Vec<Option<Position>>> {
+    if let [only] = events {
+        return Some(vec![Some(client.publish(only.clone()).await.ok()?.position.expect("a position"))]);
+    }
+    let results = client.publish_batch(events.to_vec()).await.ok()?.into_iter();
+    Some(
+        results
+            .map(|result| result.ok().map(|at| Position { partition: at.partition, offset: at.offset }))
+            .collect(),
+    )
 }
 
 /// Every acknowledged event is stored once, at the position that was acknowledged.

@@ -12,3 +12,4 @@ pub mod node;
 pub mod receiver;
 pub mod receivers;
 pub mod segments;
+pub mod variables;

@@ -1,0 +1,14 @@
+//! Variables of the environment that make another run of a suite.
+
+use std::env;
+
+use anyhow::Context;
+
+/// The number that `variable` has, or `otherwise` if it is not set.
+///
+/// # Errors
+/// If the value is no number.
+pub fn number(variable: &str, otherwise: u64) -> anyhow::Result<u64> {
+    let given = env::var(variable).ok();
+    given.map_or(Ok(otherwise), |text| text.parse().with_context(|| format!("{variable}={text}")))
+}
