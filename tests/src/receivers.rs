@@ -7,6 +7,7 @@ mod http;
 
 use std::{
     net::SocketAddr,
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
@@ -26,11 +27,14 @@ pub use self::behaviour::Behaviour;
 use self::{behaviour::Reply, http::Connection};
 use crate::{
     dice::Dice,
-    ledger::{EventName, Ledger, Receipt},
+    ledger::{Answer, EventName, Ledger, Receipt},
 };
 
 /// A request without a route, which any connection answers at once.
 const PING: &[u8] = b"GET /ping HTTP/1.1\r\nhost: receivers\r\nconnection: close\r\n\r\n";
+
+/// An answer that takes so long may miss the node's timeout. Only an overloaded machine makes one.
+const ANSWER_LATE: Duration = Duration::from_secs(1);
 
 /// Listens until it is dropped.
 pub struct Receivers {
@@ -150,8 +154,10 @@ async fn serve(stream: TcpStream, life: u32, shared: &Shared) -> anyhow::Result<
                 .await;
         };
         let events = http::events(&request.body)?;
-        let reply = route.take(&events, life, shared);
-        if !reply.send(&mut connection, &shared.dice).await? {
+        let (reply, receipts) = route.take(&events, life, shared);
+        let is_kept = reply.send(&mut connection, &shared.dice).await;
+        route.answered(receipts, shared.started.elapsed());
+        if !is_kept? {
             return Ok(());
         }
     }
@@ -159,8 +165,8 @@ async fn serve(stream: TcpStream, life: u32, shared: &Shared) -> anyhow::Result<
 }
 
 impl Route {
-    /// Decides what is done with a request, and writes it down.
-    fn take(&self, events: &[EventName], life: u32, shared: &Shared) -> Reply {
+    /// Decides what is done with a request, and writes it down; answers the places of its receipts, too.
+    fn take(&self, events: &[EventName], life: u32, shared: &Shared) -> (Reply, Range<usize>) {
         let at = shared.started.elapsed();
         let reply = match self.behaviour {
             Behaviour::Throttles { per_second } if !self.keeps_pace(at, events.len(), per_second) => {
@@ -172,7 +178,16 @@ impl Route {
         let mut ledger = self.ledger.lock();
         ledger.requests += 1;
         ledger.receipts.extend(events.iter().map(|event| Receipt { event: *event, at, life, answer }));
-        reply
+        (reply, ledger.receipts.len() - events.len()..ledger.receipts.len())
+    }
+
+    /// The node may rightly repeat the events of a late answer.
+    fn answered(&self, receipts: Range<usize>, now: Duration) {
+        for receipt in &mut self.ledger.lock().receipts[receipts] {
+            if receipt.answer == Answer::Accepted && receipt.at + ANSWER_LATE <= now {
+                receipt.answer = Answer::AcceptedUnheard;
+            }
+        }
     }
 
     /// Counts the events of this second, unless they are too many.
