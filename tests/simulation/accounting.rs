@@ -1,7 +1,5 @@
 //! The counts and dead letters of an account's subscriptions, against all that was published and delivered.
 
-use std::collections::BTreeMap;
-
 use fanfare_control::{
     DeadLetterFilterSettings, DeadLetterSettings, DeliveryControl, ListRequest, RedriveControl, RedriveKind,
     RedriveRequest, RedriveState, SubscriptionStats, Withdrawals,
@@ -11,6 +9,7 @@ use fanfare_delivery::DeadLetter;
 use crate::{
     event::EventName,
     faults::DISK_FULL,
+    invariants::completeness::{self, Letters},
     node::SimulatedNode,
     oracle::Oracle,
     setup::{Account, Route, RoutedSubscription},
@@ -44,7 +43,9 @@ impl<'a> Accounting<'a> {
             let mut oracle = self.world.oracle.lock();
             let given_up = self.judge_letters(&mut oracle, subscription.route, &letters);
             if !is_redriving {
-                oracle.deliveries.check_given_up(subscription.route, &given_up);
+                oracle.judge(|oracle| {
+                    completeness::check_untaken(&oracle.ledger, subscription.route, &given_up)
+                });
             }
             if known(&given_up, withdrawals) < stats.dead_lettered {
                 oracle.violate(miscount(subscription.route, given_up.len(), withdrawals, &stats));
@@ -64,8 +65,7 @@ impl<'a> Accounting<'a> {
             let mut oracle = self.world.oracle.lock();
             letters.iter().for_each(|letter| self.world.count_letter(letter.reason));
             let given_up = self.judge_letters(&mut oracle, route, &letters);
-            let due: Vec<EventName> =
-                oracle.stored().map(|(name, _)| name).filter(|name| route.matches(*name)).collect();
+            let due: Vec<EventName> = oracle.stored().filter(|name| route.matches(*name)).collect();
             self.world.trace.add(format_args!("{} has {stats:?}", route.path));
             let uncertain = oracle.uncertain().filter(|name| route.matches(*name)).count();
             if !(due.len() as u64..=(due.len() + uncertain) as u64).contains(&stats.matched) {
@@ -83,14 +83,14 @@ impl<'a> Accounting<'a> {
             if stats.matched != settled + stats.pending || expired + stats.cancelled > 0 {
                 oracle.violate(format!("{}: the counts do not add up: {stats:?}", route.path));
             }
-            oracle.deliveries.check_given_up(route, &given_up);
+            oracle.judge(|oracle| completeness::check_untaken(&oracle.ledger, route, &given_up));
             if stats.dead_lettered != known(&given_up, withdrawals) {
                 oracle.violate(miscount(route, given_up.len(), withdrawals, &stats));
             }
             if may_expire && stats.expired > 0 {
                 continue;
             }
-            oracle.deliveries.check_all(route, due.into_iter(), &given_up);
+            oracle.all_settled(route, &due, &given_up);
         }
         Ok(())
     }
@@ -134,7 +134,7 @@ impl<'a> Accounting<'a> {
         let mut oracle = self.world.oracle.lock();
         for letter in letters {
             if let Some(name) = oracle.dead_letter(route, letter, self.world.retention) {
-                oracle.deliveries.withdraw(route, name, kind);
+                oracle.ledger.withdraw(route, name, kind);
             }
         }
     }
@@ -161,13 +161,8 @@ impl<'a> Accounting<'a> {
     }
 
     /// The events of `letters`, each of which has one, and the reasons.
-    fn judge_letters(
-        &self,
-        oracle: &mut Oracle,
-        route: Route,
-        letters: &[DeadLetter],
-    ) -> BTreeMap<EventName, &'static str> {
-        let mut given_up = BTreeMap::new();
+    fn judge_letters(&self, oracle: &mut Oracle, route: Route, letters: &[DeadLetter]) -> Letters<'static> {
+        let mut given_up = Letters::new();
         for letter in letters {
             let Some(name) = oracle.dead_letter(route, letter, self.world.retention) else { continue };
             if given_up.insert(name, letter.reason).is_some() {
@@ -200,7 +195,7 @@ impl<'a> Accounting<'a> {
 }
 
 /// Dead letters that are listed, or left the list.
-fn known(listed: &BTreeMap<EventName, &str>, left: Withdrawals) -> u64 {
+fn known(listed: &Letters<'_>, left: Withdrawals) -> u64 {
     listed.len() as u64 + left.redriven + left.purged
 }
 

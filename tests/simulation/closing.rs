@@ -16,11 +16,12 @@ pub(crate) async fn publish(world: &World, node: &SimulatedNode, account: &Accou
     }
     *number = name.number + 1;
     let event = name.encode();
+    world.oracle.lock().sent(name);
     let outcomes = node.ingest.publish(account.tenant, std::iter::once(event.as_slice())).await;
     world.trace.add(format_args!("closing {name} {outcomes:?}"));
     let mut oracle = world.oracle.lock();
-    match &outcomes[0] {
-        Ok(committed) => oracle.acknowledged(name, *committed),
-        Err(_) => oracle.gave_up(name),
+    oracle.told(name, &outcomes[0]);
+    if outcomes[0].is_err() {
+        oracle.gave_up(name);
     }
 }

@@ -32,22 +32,25 @@ use self::{
 use crate::{
     accounting::Accounting,
     closing,
+    invariants::replicas::NodeState,
+    ledger::LifeStart,
     life::{end_at_panic, runtime, tick},
     node::{NODES, PARTITIONS},
-    oracle::LifeStart,
     producer::{PRODUCERS, Producer},
     reader,
     receiver::Mood,
     retention::Retention,
     seed,
     setup::Account,
-    world::{Dice, End, Power, World},
+    world::{Dice, End, Power, Topology, World},
 };
 
 /// Simulated time that a start of nodes with a majority may take.
 const STARTED_WITHIN: Duration = Duration::from_secs(60);
 /// Simulated time after which a cluster without faults must have delivered everything.
 const SETTLED_WITHIN: Duration = Duration::from_secs(120);
+/// Simulated time after the last write by which each replica has applied it.
+const CONVERGED_WITHIN: Duration = Duration::from_secs(5);
 /// A producer turns to another node when it has heard nothing for so long.
 const PRODUCER_PATIENCE: Duration = Duration::from_secs(2);
 const PRODUCER_PAUSE_MS_MAX: u64 = 120;
@@ -56,9 +59,8 @@ const PRODUCER_PAUSE_MS_MAX: u64 = 120;
 pub(crate) fn run(seed: u64, prints: bool) -> ExitCode {
     let dice = Dice::new(seed);
     let keys = seed::first_key(&dice);
-    let world = seed::world(seed, &dice, Retention::draw(&dice), prints);
-    // Two nodes may lead for a moment, and both deliver: repeats and order between them are not promised.
-    world.oracle.lock().begin_life(LifeStart { deceived: true, ..LifeStart::default() });
+    let world = seed::world(seed, &dice, Retention::draw(&dice), Topology::Cluster, prints);
+    world.oracle.lock().ledger.begin_life(LifeStart { has_peers: true, ..LifeStart::default() });
     let runtime = runtime(seed);
     fanfare_raft::seed_elections(seed);
     end_at_panic(&world, &Arc::new(Power::default()));
@@ -156,6 +158,7 @@ impl Cluster {
         let accounts = timeout(STARTED_WITHIN, Account::ensure_all(&first.node, keys)).await??;
         drop(first);
         let accounts = self.accounts.get_or_init(|| accounts).as_slice();
+        self.world.oracle.lock().know(accounts);
         self.world.trace.add(format_args!("ready"));
         self.world.trace.forget_told();
         for (index, account) in (0..PRODUCERS).zip(accounts.iter().cycle()) {
@@ -173,7 +176,22 @@ impl Cluster {
         for member in &self.members {
             self.judge(member, accounts).await?;
         }
-        Ok(())
+        self.converge().await
+    }
+
+    /// Waits until all nodes have the same replicated state.
+    async fn converge(&self) -> anyhow::Result<()> {
+        self.is_quiet.store(true, Ordering::Relaxed);
+        let deadline = Instant::now() + CONVERGED_WITHIN;
+        loop {
+            let lives = self.members.iter().filter_map(Member::running);
+            let states: Vec<NodeState> = lives.map(|life| NodeState::of(&life.node)).collect();
+            let compared = states[1..].iter().try_for_each(|state| states[0].check_equal(state));
+            if compared.is_ok() || Instant::now() >= deadline {
+                return compared;
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
     }
 
     /// Publishes for the producer `index`, each time through any node that runs.
@@ -298,18 +316,10 @@ impl Cluster {
             for account in accounts.iter().filter(|account| account.partition == partition) {
                 events.extend(reader::read(&self.world, &life.node, account).await?);
             }
+            let log_start = positions.borrow().log_start.0;
+            self.world.check_trim(partition, log_start);
             let mut oracle = self.world.oracle.lock();
             let end = before.high_watermark.0.max(oracle.promised_end(partition));
-            let log_start = positions.borrow().log_start.0;
-            if log_start > 0 {
-                self.world.count("the log was trimmed");
-                if self.world.retention == Retention::Ample {
-                    let node = member.number();
-                    oracle.violate(format!(
-                        "{partition} was trimmed to {log_start} at node {node}, and nothing was old"
-                    ));
-                }
-            }
             oracle.read(partition, before.log_start.0, log_start..end, &events);
         }
         for account in accounts {

@@ -29,6 +29,16 @@ pub(crate) struct EventName {
     pub(crate) number: u32,
 }
 
+/// A place in the stream `events`: partition and offset.
+pub(crate) type Place = (u16, u64);
+
+/// An event as a reader sees it.
+pub(crate) struct SeenEvent {
+    pub(crate) offset: u64,
+    pub(crate) name: EventName,
+    pub(crate) hash: u64,
+}
+
 impl EventName {
     pub(crate) fn id(self) -> String {
         format!("k{}-{}", self.key, self.number)

@@ -29,7 +29,6 @@ use crate::{
     producer::{PRODUCERS, Producer, ProducerState},
     reader,
     receiver::{Mood, SimulatedNetwork},
-    retention::Retention,
     setup::Account,
     world::{End, Machine, Power, World},
 };
@@ -186,6 +185,7 @@ impl Running {
         let started = async {
             let node = SimulatedNode::start(self.node_parts()).await?;
             let accounts = Account::ensure_all(&node, keys).await?;
+            self.world.oracle.lock().know(&accounts);
             anyhow::Ok((node, accounts))
         };
         let (node, accounts) = match timeout(STARTED_WITHIN, started).await {
@@ -320,19 +320,11 @@ impl Running {
             return std::future::pending().await;
         }
         let log_start = handle.positions().borrow().log_start.0;
-        let mut oracle = self.world.oracle.lock();
-        if log_start > 0 {
-            self.world.count("the log was trimmed");
-            if self.world.retention == Retention::Ample {
-                oracle.violate(format!(
-                    "partition {partition} was trimmed to {log_start}, and nothing was old"
-                ));
-            }
-        }
+        self.world.check_trim(partition, log_start);
         // After a lie the end may be missing: what is there must be what was published, without gaps.
         let promised_end = if self.plan.deceived { 0 } else { promised_end };
         let whole = log_start..promised_end.max(before.high_watermark.0);
-        oracle.read(partition, before.log_start.0, whole, &events);
+        self.world.oracle.lock().read(partition, before.log_start.0, whole, &events);
         Ok(())
     }
 

@@ -11,6 +11,8 @@ mod damage;
 mod disk;
 mod event;
 mod faults;
+mod invariants;
+mod ledger;
 mod life;
 mod node;
 mod oracle;

@@ -1,7 +1,5 @@
-//! The judge: what producers were told, what readers saw and what the receiver got must agree, whatever happened between.
-
-mod deliveries;
-mod leaders;
+//! The judge: shows the [invariants](crate::invariants) what producers were told, what readers saw and what the receiver
+//! got, and keeps the first promise that was broken.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,64 +10,87 @@ use fanfare_delivery::DeadLetter;
 use fanfare_ingest::{Committed, Refusal};
 use fanfare_model::Event;
 use serde_json::Value;
-use xxhash_rust::xxh3::xxh3_64;
 
-use self::{deliveries::Deliveries, leaders::Leaders};
-pub(crate) use self::{
-    deliveries::{Answer, LifeStart},
-    leaders::{ActingLeader, Group},
+use crate::{
+    event::{EventName, Place, SeenEvent},
+    invariants::{
+        completeness::{self, Letters},
+        cursors::Cursors,
+        delivery_order, durability,
+        idempotence::Identities,
+        leaders::Leaders,
+        log_order,
+        offsets::{self, Offsets},
+        refusals::Refusals,
+        repeats::{self, Repeats},
+    },
+    ledger::{Answer, Arrival, Ledger, LifeStart, Tenure},
+    retention::Retention,
+    setup::{Account, Route},
+    trace::Takeovers,
 };
-use crate::{event::EventName, retention::Retention, setup::Route};
 
-/// A place in the stream `events`.
-pub(crate) type Place = (u16, u64);
-
-/// An event as a reader sees it.
-pub(crate) struct SeenEvent {
-    pub(crate) offset: u64,
-    pub(crate) name: EventName,
-    pub(crate) hash: u64,
-}
-
-/// All that was promised, and the first promise that was broken.
 #[derive(Default)]
 pub(crate) struct Oracle {
-    /// Acknowledged or seen by a reader: durable from then on.
-    log: BTreeMap<Place, EventName>,
-    places: BTreeMap<EventName, Place>,
-    /// Acknowledged as new, once each.
-    new: BTreeSet<EventName>,
-    pub(crate) acknowledged: u64,
-    pub(crate) duplicates: u64,
+    /// The partition of each account.
+    partitions: BTreeMap<u32, u16>,
     /// Never acknowledged, and not published any more: nobody knows if they are stored, until a reader sees them.
     given_up: BTreeSet<EventName>,
-    pub(crate) deliveries: Deliveries,
+    pub(crate) acknowledged: BTreeSet<EventName>,
+    pub(crate) ledger: Ledger,
+    offsets: Offsets,
+    identities: Identities,
+    refusals: Refusals,
+    cursors: Cursors,
+    pub(crate) repeats: Repeats,
     pub(crate) leaders: Leaders,
     violation: Option<String>,
 }
 
+/// A request that the receiver has yet to answer.
+pub(crate) struct OpenRequest {
+    route: Route,
+    events: Vec<EventName>,
+    tenure: Tenure,
+}
+
 impl Oracle {
     pub(crate) fn violation(&self) -> Option<&str> {
-        self.violation.as_deref().or_else(|| self.leaders.violation()).or_else(|| self.deliveries.violation())
+        self.violation.as_deref()
     }
 
     pub(crate) fn violate(&mut self, text: String) {
         self.violation.get_or_insert(text);
     }
 
-    /// A life of the node begins.
-    pub(crate) fn begin_life(&mut self, start: LifeStart) {
-        self.deliveries.begin_life(start);
+    /// Runs the check of an invariant.
+    pub(crate) fn judge(&mut self, check: impl FnOnce(&mut Self) -> anyhow::Result<()>) {
+        if let Err(broken) = check(self) {
+            self.violate(format!("{broken:#}"));
+        }
     }
 
-    /// A producer is told that its event is committed.
-    pub(crate) fn acknowledged(&mut self, name: EventName, committed: Committed) {
-        self.acknowledged += 1;
-        self.duplicates += u64::from(committed.duplicate);
+    pub(crate) fn know(&mut self, accounts: &[Account]) {
+        self.partitions.extend(accounts.iter().map(|account| (account.number, account.partition)));
+    }
+
+    /// A producer begins a call with the event.
+    pub(crate) fn sent(&mut self, name: EventName) {
+        self.refusals.send(name);
+    }
+
+    /// A producer is told what has become of its event.
+    pub(crate) fn told(&mut self, name: EventName, outcome: &Result<Committed, Refusal>) {
+        let committed = match outcome {
+            Ok(committed) => committed,
+            Err(refusal) => return self.refusals.refuse(name, refusal),
+        };
+        self.acknowledged.insert(name);
         let place = (committed.partition, committed.offset.0);
-        if !committed.duplicate && !self.new.insert(name) {
-            self.violate(format!("{name} was acknowledged as new at {place:?}, and before"));
-        }
+        self.judge(|oracle| match committed.duplicate {
+            true => oracle.refusals.check_duplicate(name),
+            false => oracle.identities.acknowledge_as_new(name, place),
+        });
         self.put(name, place);
     }
 
@@ -85,109 +106,107 @@ impl Oracle {
 
     /// True if the event was acknowledged, or seen by a reader.
     pub(crate) fn is_stored(&self, name: EventName) -> bool {
-        self.places.contains_key(&name)
+        self.identities.places().contains_key(&name)
+    }
+
+    /// Every event that is or was in the log.
+    pub(crate) fn stored(&self) -> impl Iterator<Item = EventName> {
+        self.identities.places().keys().copied()
     }
 
     /// A producer is told that another event has its event's id.
     pub(crate) fn conflicted(&mut self, name: EventName, refusal: &Refusal) {
-        let Refusal::Conflict { partition, offset } = refusal else { return };
-        let place = (*partition, offset.0);
-        if self.places.get(&name) != Some(&place) {
-            self.violate(format!("{name} conflicts with {place:?}, where it never was"));
+        if let Refusal::Conflict { partition, offset } = refusal {
+            self.judge(|oracle| oracle.identities.check_conflict(name, (*partition, offset.0)));
         }
     }
 
+    /// The event is durable from now on.
     fn put(&mut self, name: EventName, place: Place) {
-        if let Some(other) = self.log.insert(place, name).filter(|other| *other != name) {
-            self.violate(format!("{place:?} is {name} and was {other}"));
-        }
-        if let Some(first) = self.places.insert(name, place).filter(|first| *first != place) {
-            self.violate(format!("{name} is stored twice, at {first:?} and {place:?}"));
-        }
-        self.check_order(name, place);
-    }
-
-    /// Events of one key are stored in the order in which they were published. One that its producer has given up may come
-    /// later.
-    fn check_order(&mut self, name: EventName, place: Place) {
-        let is_of_key = |other: &EventName| (other.account, other.key) == (name.account, name.key);
-        let before = self.places.range(..name).next_back().filter(|(other, _)| is_of_key(other));
-        let mut after = self.places.range(name..).skip(1);
-        let after = after.next().filter(|(other, _)| is_of_key(other));
-        let is_late = |earlier: EventName| self.given_up.contains(&earlier);
-        let before = before.filter(|(other, at)| at.1 > place.1 && !is_late(**other));
-        let after = after.filter(|(_, at)| at.1 < place.1 && !is_late(name));
-        if let Some((other, at)) = before.or(after).map(|(other, at)| (*other, *at)) {
-            self.violate(format!("{name} is stored at {place:?}, and {other} of the same key at {at:?}"));
-        }
+        self.judge(|oracle| {
+            oracle.offsets.put(name, place)?;
+            oracle.identities.put(name, place)?;
+            oracle.refusals.check_stored(name)?;
+            log_order::check(name, oracle.identities.places(), &oracle.given_up)
+        });
     }
 
     /// End of what was acknowledged or seen in a partition.
     pub(crate) fn promised_end(&self, partition: u16) -> u64 {
-        let newest = self.log.range((partition, 0)..=(partition, u64::MAX)).next_back();
-        newest.map_or(0, |((_, newest), _)| newest + 1)
+        self.offsets.end(partition)
     }
 
-    /// The readers of all accounts have read a partition: nothing of `whole` is missing, and nothing was there that is
-    /// not as it was published.
+    /// The readers of all accounts have read a partition from `log_start` on, and must have found all of `whole`.
     pub(crate) fn read(&mut self, partition: u16, log_start: u64, whole: Range<u64>, events: &[SeenEvent]) {
-        let mut offsets = BTreeSet::new();
         for event in events {
-            let (name, place) = (event.name, (partition, event.offset));
-            if event.offset < log_start {
-                self.violate(format!("{place:?} is below the start of the log, {log_start}"));
-            }
-            if event.hash != xxh3_64(&name.encode()) {
-                self.violate(format!("{place:?} has other bytes than {name}"));
-            }
-            offsets.insert(event.offset);
-            self.put(name, place);
+            let place = (partition, event.offset);
+            self.judge(|_| {
+                offsets::check_retained(place, log_start).and(durability::check_bytes(event, place))
+            });
+            self.put(event.name, place);
         }
-        if let Some(missing) = whole.clone().find(|offset| !offsets.contains(offset)) {
-            self.violate(format!("({partition}, {missing}) is missing among {whole:?}"));
-        }
+        self.judge(|_| durability::check_whole(partition, whole, events));
     }
 
-    /// Every event that is or was in the log, with its place.
-    pub(crate) fn stored(&self) -> impl Iterator<Item = (EventName, Place)> {
-        self.places.iter().map(|(name, place)| (*name, *place))
-    }
-
-    /// The receiver gets a request with these events from `node`.
-    pub(crate) fn request(&mut self, node: u64, path: &str, ids: &[&str], bodies: &[Value]) {
-        let Some((route, names)) = named(path, ids) else {
-            return self.violate(format!("{path} got {ids:?}, and not all of them were published"));
+    /// The receiver gets a request from `node`, after so many `takeovers`. None if nobody published its events.
+    pub(crate) fn request(
+        &mut self,
+        node: u64,
+        path: &str,
+        bodies: &[Value],
+        takeovers: Takeovers,
+    ) -> Option<OpenRequest> {
+        let Some((route, events)) = named(path, bodies) else {
+            self.violate(format!("{path} got {bodies:?}, and not all of them were published"));
+            return None;
         };
-        for (name, body) in names.iter().zip(bodies) {
+        for (name, body) in events.iter().zip(bodies) {
             if !route.matches(*name) {
                 self.violate(format!("{path} got {name}, which it does not match"));
             }
             if !name.is_json(body) {
                 self.violate(format!("{path} got {name} as {body}"));
             }
+            self.judge(|oracle| oracle.refusals.check_stored(*name));
         }
-        let partition = self.partition(route.account);
-        // Dead letters are sent by the leader of the partition that keeps them.
-        let is_redrive = names.iter().any(|name| self.deliveries.is_redriven(route, *name));
-        if let Some(leader) =
-            partition.filter(|_| !is_redrive).and_then(|at| self.leaders.other_than(node, at))
-        {
-            self.violate(format!("{path} got {names:?} from node {node} while node {leader} leads"));
+        let partition = self.partitions[&route.account];
+        let tenure = self.ledger.life + takeovers[usize::from(partition)];
+        for arrival in self.ledger.request(route, &events, tenure) {
+            self.judge(|oracle| oracle.check_arrival(node, partition, &arrival));
         }
-        self.deliveries.request(route, &names, partition);
+        Some(OpenRequest { route, events, tenure })
     }
 
-    pub(crate) fn answered(&mut self, path: &str, ids: &[&str], answer: Answer) {
-        if let Some((route, names)) = named(path, ids) {
-            self.deliveries.answered(route, &names, answer);
+    fn check_arrival(&mut self, node: u64, partition: u16, arrival: &Arrival) -> anyhow::Result<()> {
+        let LifeStart { after_stop, damaged, deceived, has_peers } = self.ledger.start;
+        // Dead letters are sent by the leader of the partition that keeps them, whose tenures are not counted.
+        if deceived || damaged == Some(partition) || has_peers && arrival.before.is_redriven {
+            return Ok(());
         }
+        self.leaders.check_sender(node, partition, arrival)?;
+        delivery_order::check(arrival)?;
+        if after_stop {
+            repeats::check_after_stop(arrival)?;
+        }
+        self.repeats.add(arrival)
     }
 
-    /// The partition of an account, as far as an event of it is known.
-    fn partition(&self, account: u32) -> Option<u16> {
-        let first = EventName { account, key: 0, number: 0 };
-        let (name, (partition, _)) = self.places.range(first..).next()?;
-        (name.account == account).then_some(*partition)
+    pub(crate) fn answered(&mut self, request: &OpenRequest, answer: Answer) {
+        self.ledger.answered(request.route, &request.events, request.tenure, answer);
+    }
+
+    /// A leader shows everything of `route` below an offset as settled.
+    pub(crate) fn settled_below(&mut self, route: Route, offset: u64) {
+        let partition = self.partitions[&route.account];
+        self.judge(|oracle| {
+            oracle.cursors.advance(route, partition, offset, &oracle.offsets, &oracle.ledger)
+        });
+    }
+
+    /// Nothing of `route` is pending any more; `due` are its events, `letters` its dead letters.
+    pub(crate) fn all_settled(&mut self, route: Route, due: &[EventName], letters: &Letters<'_>) {
+        self.judge(|oracle| completeness::check_all(&oracle.ledger, route, due, letters));
+        self.judge(|oracle| oracle.cursors.check_untaken(&oracle.ledger, route, letters));
     }
 
     /// A dead letter of `route` must hold the bytes of an event of the route, and tell why that event is one. Gives the
@@ -205,29 +224,17 @@ impl Oracle {
             return None;
         };
         let place = (letter.partition, letter.offset.0);
-        if self.places.get(&name).is_some_and(|known| *known != place) {
+        if self.identities.places().get(&name).is_some_and(|known| *known != place) {
             self.violate(format!("the dead letter of {name} names {place:?}"));
         }
-        let attempts = self.deliveries.attempts(route, name);
-        let age_ms = letter.time.0.saturating_sub(letter.append_time.0);
-        let is_right = match letter.reason {
-            "rejected" => attempts.rejections > 0,
-            "retention" => retention.overtakes(age_ms),
-            _ => false,
-        };
-        if !is_right {
-            let Route { path, .. } = route;
-            self.violate(format!(
-                "{path} gave {name} up for no reason: {attempts:?}, {age_ms} ms, {letter:?}"
-            ));
-        }
+        self.judge(|oracle| completeness::check_reason(&oracle.ledger, route, name, letter, retention));
         Some(name)
     }
 }
 
-/// The route of a request's path, and the events of its account with these ids.
-fn named(path: &str, ids: &[&str]) -> Option<(Route, Vec<EventName>)> {
+/// The route of a request's path, and the events of its account with the ids of `bodies`.
+fn named(path: &str, bodies: &[Value]) -> Option<(Route, Vec<EventName>)> {
     let route = Route::of(path)?;
-    let names: Option<_> = ids.iter().map(|id| EventName::parse(route.account, id)).collect();
-    Some((route, names?))
+    let name = |body: &Value| EventName::parse(route.account, body["id"].as_str()?);
+    Some((route, bodies.iter().map(name).collect::<Option<_>>()?))
 }

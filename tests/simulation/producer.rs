@@ -148,6 +148,7 @@ impl Producer {
         let world = &self.world;
         world.trace.add(format_args!("publish {batch:?}"));
         let events: Vec<Vec<u8>> = batch.iter().map(|name| name.encode()).collect();
+        batch.iter().for_each(|name| world.oracle.lock().sent(*name));
         let under_way = PublishUnderWay::begin(&world.publishing[self.index as usize]);
         let outcomes = self.ingest.publish(self.tenant, events.iter().map(Vec::as_slice)).await;
         drop(under_way);
@@ -156,8 +157,8 @@ impl Producer {
         }
         for (name, outcome) in batch.iter().zip(&outcomes) {
             world.trace.add(format_args!("outcome {name} {outcome:?}"));
-            if let Ok(committed) = outcome {
-                world.oracle.lock().acknowledged(*name, *committed);
+            world.oracle.lock().told(*name, outcome);
+            if outcome.is_ok() {
                 let mut producers = world.producers.lock();
                 producers[self.index as usize].pending.retain(|pending| pending != name);
             }

@@ -6,7 +6,12 @@ use fanfare_ingest::{ReadQuery, ReadRefusal};
 use fanfare_model::{Event, StartAt};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{event::EventName, node::SimulatedNode, oracle::SeenEvent, setup::Account, world::World};
+use crate::{
+    event::{EventName, SeenEvent},
+    node::SimulatedNode,
+    setup::Account,
+    world::World,
+};
 
 /// Reads the account's events at `node`, from the oldest on.
 ///

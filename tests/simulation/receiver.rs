@@ -20,7 +20,7 @@ use tokio_util::task::TaskTracker;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    oracle::Answer,
+    ledger::Answer,
     world::{Power, World},
 };
 
@@ -133,7 +133,8 @@ async fn answer(
         return std::future::pending().await;
     }
     world.trace.add(format_args!("request {path} {ids:?} {:x}", xxh3_64(&body)));
-    world.oracle.lock().request(node, &path, &ids, &events);
+    let request = world.oracle.lock().request(node, &path, &events, world.trace.takeovers());
+    let request = request.ok_or(io::ErrorKind::InvalidData)?;
     let treatment = treatment(&world, *mood.lock(), &ids);
     let status = match treatment {
         Treatment::Hang => {
@@ -160,7 +161,7 @@ async fn answer(
         return std::future::pending().await;
     }
     world.trace.add(format_args!("answer {path} {ids:?} {status}"));
-    world.oracle.lock().answered(&path, &ids, treatment.answer());
+    world.oracle.lock().answered(&request, treatment.answer());
     if let Treatment::Take { answers: false, .. } = treatment {
         world.count("the receiver closed after it had taken an event");
         return Err(io::ErrorKind::ConnectionReset.into());

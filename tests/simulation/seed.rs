@@ -10,14 +10,15 @@ use tracing_subscriber::{Registry, filter::EnvFilter, layer::SubscriberExt};
 use crate::{
     damage,
     faults::FaultCounts,
+    ledger::LifeStart,
     life::Life,
-    oracle::{LifeStart, Oracle},
+    oracle::Oracle,
     plan::LifePlan,
     producer::{PRODUCERS, ProducerState},
     receiver::Mood,
     retention::Retention,
     trace::{Trace, TraceLayer},
-    world::{Dice, End, Machine, World},
+    world::{Dice, End, Machine, Topology, World},
 };
 
 /// Chance in percent that a sync of the last life but one lies.
@@ -34,7 +35,7 @@ pub(crate) fn run(seed: u64, prints: bool) -> ExitCode {
     let dice = Dice::new(seed);
     let keys = first_key(&dice);
     let retention = Retention::draw(&dice);
-    let world = world(seed, &dice, retention, prints);
+    let world = world(seed, &dice, retention, Topology::Node, prints);
     let machine = Arc::new(Machine::default());
     let lives = dice.between(2, 5);
     let mut started_us = 0;
@@ -54,8 +55,9 @@ pub(crate) fn run(seed: u64, prints: bool) -> ExitCode {
             LifePlan::draw(&dice, world.retention)
         };
         world.trace.add(format_args!("life {number} begins: {plan:?}"));
-        let start = LifeStart { after_stop, damaged: plan.damaged, deceived: plan.deceived };
-        world.oracle.lock().begin_life(start);
+        let start =
+            LifeStart { after_stop, damaged: plan.damaged, deceived: plan.deceived, has_peers: false };
+        world.oracle.lock().ledger.begin_life(start);
         let life = Life {
             number,
             world: world.clone(),
@@ -66,9 +68,6 @@ pub(crate) fn run(seed: u64, prints: bool) -> ExitCode {
         };
         let lived = life.run();
         started_us += lived.elapsed_us + 1_000_000;
-        if !deceived {
-            world.oracle.lock().deliveries.check_repeats();
-        }
         deceived |= lived.deceived;
         after_stop = lived.is_orderly;
         ends.push(lived.end);
@@ -85,9 +84,15 @@ pub(crate) fn first_key(dice: &Dice) -> Arc<Mutex<Vec<NewKey>>> {
 }
 
 /// The world at its beginning; prints its trace if `prints`.
-pub(crate) fn world(seed: u64, dice: &Dice, retention: Retention, prints: bool) -> Arc<World> {
+pub(crate) fn world(
+    seed: u64,
+    dice: &Dice,
+    retention: Retention,
+    topology: Topology,
+    prints: bool,
+) -> Arc<World> {
     let trace = Trace::new(prints);
-    let filter = EnvFilter::new("info,fanfare_raft::apply=trace,openraft=warn");
+    let filter = EnvFilter::new(topology.log_filter());
     let subscriber = Registry::default().with(filter).with(TraceLayer(trace.clone()));
     tracing::subscriber::set_global_default(subscriber).expect("the first subscriber");
     Arc::new(World {
@@ -121,10 +126,9 @@ pub(crate) fn report(world: &World, ends: &[End], elapsed_us: u64) -> ExitCode {
         "hash": format!("{:016x}", world.trace.hash()),
         "lines": world.trace.lines(),
         "simulated_s": elapsed_us as f64 / 1e6,
-        "acknowledged": oracle.acknowledged,
-        "duplicates": oracle.duplicates,
-        "requests": oracle.deliveries.requests,
-        "repeats_max": oracle.deliveries.repeats_max,
+        "acknowledged": oracle.acknowledged.len(),
+        "requests": oracle.ledger.requests,
+        "repeats_max": oracle.repeats.most(),
         "ends": ends.iter().map(|end| format!("{end:?}")).collect::<Vec<_>>(),
         "faults": faults,
         "classes": classes,

@@ -10,11 +10,19 @@ use tracing::{
 use tracing_subscriber::{Layer, layer::Context};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::node::PARTITIONS;
+
 /// Messages of the product's log that the report counts, and the events that they tell of.
 const TOLD: [(&str, &str); 2] = [
     ("installed a snapshot", "a replica was filled by a snapshot"),
     ("cut entries", "entries that no majority had were cut"),
 ];
+
+/// The message with which a leader begins to deliver, before the index of its partition.
+const TAKEOVER: &str = "delivery begins from the replicated progress partition=events/";
+
+/// How often a leader has begun to deliver, by partition.
+pub(crate) type Takeovers = [u32; PARTITIONS as usize];
 
 /// Shared by everything that happens in a simulation. Two runs of a seed have the same hash, or one of them did something
 /// that the seed does not decide.
@@ -29,11 +37,19 @@ struct Running {
     now_us: u64,
     /// How often each of [`TOLD`] was logged.
     told: [u64; TOLD.len()],
+    takeovers: Takeovers,
 }
 
 impl Trace {
     pub(crate) fn new(prints: bool) -> Self {
-        let running = Running { hash: 0, lines: 0, prints, now_us: 0, told: [0; TOLD.len()] };
+        let running = Running {
+            hash: 0,
+            lines: 0,
+            prints,
+            now_us: 0,
+            told: [0; TOLD.len()],
+            takeovers: Takeovers::default(),
+        };
         Self(Arc::new(Mutex::new(running)))
     }
 
@@ -56,8 +72,12 @@ impl Trace {
     }
 
     fn tell(&self, line: &str) {
-        for (count, (message, _)) in self.0.lock().told.iter_mut().zip(TOLD) {
+        let mut running = self.0.lock();
+        for (count, (message, _)) in running.told.iter_mut().zip(TOLD) {
             *count += u64::from(line.contains(message));
+        }
+        if let Some((_, partition)) = line.split_once(TAKEOVER) {
+            running.takeovers[partition.parse::<usize>().expect("the index of a partition")] += 1;
         }
     }
 
@@ -77,6 +97,10 @@ impl Trace {
         self.0.lock().told[0]
     }
 
+    pub(crate) fn takeovers(&self) -> Takeovers {
+        self.0.lock().takeovers
+    }
+
     pub(crate) fn hash(&self) -> u64 {
         self.0.lock().hash
     }
@@ -94,7 +118,7 @@ impl<S: Subscriber> Layer<S> for TraceLayer {
         let mut text = String::new();
         event.record(&mut FieldText(&mut text));
         let (level, target) = (*event.metadata().level(), event.metadata().target());
-        if level <= Level::INFO {
+        if level <= Level::DEBUG {
             self.0.tell(&text);
         }
         self.0.add(format_args!("{level} {target}{text}"));

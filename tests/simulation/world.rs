@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 
 use crate::{
     faults::FaultCounts,
+    invariants::durability,
     oracle::Oracle,
     producer::{PRODUCERS, ProducerState},
     retention::Retention,
@@ -107,6 +108,23 @@ pub(crate) struct Machine {
     pub(crate) view: Mutex<MemoryView>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Topology {
+    Node,
+    Cluster,
+}
+
+impl Topology {
+    /// The lines of the product's log that are a part of the trace. A node alone has no takeovers: its leaders must forget
+    /// nothing within one life.
+    pub(crate) fn log_filter(self) -> &'static str {
+        match self {
+            Self::Node => "info,fanfare_raft::apply=trace,openraft=warn",
+            Self::Cluster => "info,fanfare_raft::apply=trace,openraft=warn,fanfare_delivery::leader=debug",
+        }
+    }
+}
+
 pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) retention: Retention,
@@ -124,6 +142,14 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn count(&self, fault: &'static str) {
         self.faults.lock().add(fault);
+    }
+
+    /// A replica's log of `partition` begins at `log_start`.
+    pub(crate) fn check_trim(&self, partition: u16, log_start: u64) {
+        if log_start > 0 {
+            self.count("the log was trimmed");
+        }
+        self.oracle.lock().judge(|_| durability::check_trim(partition, log_start, self.retention));
     }
 
     /// Counts a dead letter by its reason.

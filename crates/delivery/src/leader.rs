@@ -142,6 +142,7 @@ impl PartitionLeader {
     }
 
     pub(crate) async fn run(mut self) -> Exit {
+        tracing::debug!(partition = %self.context.partition.id(), "delivery begins from the replicated progress");
         self.slot.set_leader(self.context.clone());
         let exit = self.drive().await;
         if exit == Exit::Failed {

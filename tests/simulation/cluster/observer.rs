@@ -1,7 +1,8 @@
-//! Looks at all nodes of a cluster every few milliseconds: who leads, and whether a position goes back.
+//! Looks at all nodes of a cluster every few milliseconds: who leads, and where positions and cursors are.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use anyhow::Context;
 use fanfare_model::PartitionId;
 use fanfare_partition::{Partition, Positions};
 use fanfare_raft::Role;
@@ -12,8 +13,12 @@ use super::{
     member::{Member, MemberLife},
 };
 use crate::{
+    invariants::{
+        cursors,
+        leaders::{self, ActingLeader, Group},
+        offsets,
+    },
     node::PARTITIONS,
-    oracle::{ActingLeader, Group},
 };
 
 const INTERVAL: Duration = Duration::from_millis(10);
@@ -32,7 +37,9 @@ impl Cluster {
                     self.look_at(&life, &mut seen, &mut acting);
                 }
             }
-            acting.iter().for_each(|(group, nodes)| self.world.oracle.lock().leaders.act(*group, nodes));
+            for (group, nodes) in acting {
+                self.world.oracle.lock().judge(|_| leaders::check_acting(group, &nodes));
+            }
             sleep(INTERVAL).await;
         }
     }
@@ -54,6 +61,7 @@ impl Cluster {
                 acting.entry(Some(id)).or_default().push(node);
                 let leader = ActingLeader { node, since: Instant::now(), role, lease };
                 self.world.oracle.lock().leaders.note_acting(id, leader);
+                self.check_cursors(&partition);
             }
             self.check_replica(node, partition, seen);
         }
@@ -61,7 +69,18 @@ impl Cluster {
 
     fn elect(&self, group: Group, role: Role, node: u64) {
         if let Some(term) = role.elected_term() {
-            self.world.oracle.lock().leaders.elect(group, term, node);
+            self.world.oracle.lock().judge(|oracle| oracle.leaders.elect(group, term, node));
+        }
+    }
+
+    fn check_cursors(&self, leader: &Partition) {
+        let state = leader.delivery_state();
+        for (attachment, record) in &state.attachments {
+            let id = attachment.subscription.to_string();
+            let mut subscriptions = self.accounts().iter().flat_map(|account| &account.subscriptions);
+            let route = subscriptions.find(|known| known.id == id).expect("nobody else subscribes").route;
+            let offset = cursors::settled_below(state.frontier, attachment, record.as_ref());
+            self.world.oracle.lock().settled_below(route, offset);
         }
     }
 
@@ -77,17 +96,9 @@ impl Cluster {
                 .violate(format!("{id} fails at node {node}, whose files are whole: {damage}"));
         }
         let before = seen.insert((node, id), (partition.clone(), positions));
-        let before = before.filter(|(known, _)| known.is_same_replica(&partition)).map(|(_, before)| before);
-        let fell = before.filter(|before| {
-            positions.high_watermark < before.high_watermark
-                || positions.frontier < before.frontier
-                || positions.log_start < before.log_start
-        });
-        if let Some(before) = fell {
-            self.world
-                .oracle
-                .lock()
-                .violate(format!("{id} at node {node} goes back from {before:?} to {positions:?}"));
+        if let Some((_, before)) = before.filter(|(known, _)| known.is_same_replica(&partition)) {
+            let checked = offsets::check_positions(before, positions);
+            self.world.oracle.lock().judge(|_| checked.with_context(|| format!("{id} at node {node}")));
         }
     }
 }

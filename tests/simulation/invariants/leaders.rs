@@ -1,10 +1,13 @@
-//! The judge of leadership: one leader in each term, one replica at a time that may act, and nothing delivered by another.
+//! One node is elected in each term, one replica at a time may act, and no other one delivers.
 
 use std::{collections::BTreeMap, time::Duration};
 
+use anyhow::{bail, ensure};
 use fanfare_model::PartitionId;
 use fanfare_raft::{LeaderLease, Role};
 use tokio::{sync::watch, time::Instant};
+
+use crate::ledger::Arrival;
 
 /// The group of a partition; that of the catalog has none.
 pub(crate) type Group = Option<PartitionId>;
@@ -32,29 +35,14 @@ pub(crate) struct Leaders {
     elected: BTreeMap<(Group, u64), u64>,
     /// As of the last look.
     acting: BTreeMap<PartitionId, ActingLeader>,
-    violation: Option<String>,
 }
 
 impl Leaders {
-    pub(super) fn violation(&self) -> Option<&str> {
-        self.violation.as_deref()
-    }
-
     /// `node` says that it was elected in `term`.
-    pub(crate) fn elect(&mut self, group: Group, term: u64, node: u64) {
+    pub(crate) fn elect(&mut self, group: Group, term: u64, node: u64) -> anyhow::Result<()> {
         let first = *self.elected.entry((group, term)).or_insert(node);
-        if first != node {
-            let text = format!("nodes {first} and {node} were both elected by {group:?} in term {term}");
-            self.violation.get_or_insert(text);
-        }
-    }
-
-    /// These nodes may act for the group at one moment.
-    pub(crate) fn act(&mut self, group: Group, nodes: &[u64]) {
-        if nodes.len() > 1 {
-            let text = format!("nodes {nodes:?} may act for {group:?} at the same time");
-            self.violation.get_or_insert(text);
-        }
+        ensure!(first == node, "nodes {first} and {node} were both elected by {group:?} in term {term}");
+        Ok(())
     }
 
     pub(crate) fn note_acting(&mut self, partition: PartitionId, mut leader: ActingLeader) {
@@ -65,10 +53,20 @@ impl Leaders {
         self.acting.insert(partition, leader);
     }
 
-    /// A node other than `node` that leads the partition of events, and has done so for a while.
-    pub(super) fn other_than(&self, node: u64, partition: u16) -> Option<u64> {
-        let leader = self.acting.get(&PartitionId::events(partition))?;
-        let is_other = leader.node != node && leader.since.elapsed() > TAKEN_OVER_FOR;
-        (is_other && leader.may_act()).then_some(leader.node)
+    /// An event of `partition` came from `node`: no other node has led the partition for a while.
+    pub(crate) fn check_sender(&self, node: u64, partition: u16, arrival: &Arrival) -> anyhow::Result<()> {
+        let is_other = |leader: &&ActingLeader| {
+            leader.node != node && leader.since.elapsed() > TAKEN_OVER_FOR && leader.may_act()
+        };
+        let Some(leader) = self.acting.get(&PartitionId::events(partition)).filter(is_other) else {
+            return Ok(());
+        };
+        bail!("{} got {} from node {node} while node {} leads", arrival.path, arrival.name, leader.node)
     }
+}
+
+/// `nodes` may act for the group at one moment.
+pub(crate) fn check_acting(group: Group, nodes: &[u64]) -> anyhow::Result<()> {
+    ensure!(nodes.len() <= 1, "nodes {nodes:?} may act for {group:?} at the same time");
+    Ok(())
 }

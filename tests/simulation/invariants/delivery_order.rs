@@ -1,0 +1,17 @@
+//! One leader sends the events of a key in their order, and the redriven letters of a key in theirs.
+
+use anyhow::ensure;
+
+use crate::ledger::{Arrival, Fate};
+
+pub(crate) fn check(arrival: &Arrival) -> anyhow::Result<()> {
+    let Arrival { path, name, tenure, newest_of_key, first_of_key, before } = *arrival;
+    let is_overtaken = newest_of_key.is_some_and(|newest| newest > name.number);
+    if before.is_redriven {
+        ensure!(!is_overtaken, "{path} got the dead letter {name} after {newest_of_key:?} of the same key");
+        return Ok(());
+    }
+    let is_in_order = !is_overtaken && name.number >= first_of_key && before.fate != Fate::Passed { tenure };
+    ensure!(is_in_order, "{path} got {name} after {newest_of_key:?} of the same key");
+    Ok(())
+}

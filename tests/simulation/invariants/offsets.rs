@@ -1,0 +1,46 @@
+//! An offset names one event, on every replica and for ever, and the positions of a replica never go back.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use anyhow::{bail, ensure};
+use fanfare_partition::Positions;
+
+use crate::event::{EventName, Place};
+
+/// The event at each place that was acknowledged, or seen by a reader.
+#[derive(Default)]
+pub(crate) struct Offsets {
+    events: BTreeMap<Place, EventName>,
+}
+
+impl Offsets {
+    pub(crate) fn put(&mut self, name: EventName, place: Place) -> anyhow::Result<()> {
+        match self.events.insert(place, name) {
+            Some(other) if other != name => bail!("{place:?} is {name} and was {other}"),
+            _ => Ok(()),
+        }
+    }
+
+    /// The offset behind the newest known event of a partition.
+    pub(crate) fn end(&self, partition: u16) -> u64 {
+        let newest = self.events.range((partition, 0)..=(partition, u64::MAX)).next_back();
+        newest.map_or(0, |((_, newest), _)| newest + 1)
+    }
+
+    pub(crate) fn events(&self, partition: u16, offsets: Range<u64>) -> impl Iterator<Item = EventName> {
+        self.events.range((partition, offsets.start)..(partition, offsets.end)).map(|(_, name)| *name)
+    }
+}
+
+pub(crate) fn check_retained(place: Place, log_start: u64) -> anyhow::Result<()> {
+    ensure!(place.1 >= log_start, "{place:?} is below the start of the log, {log_start}");
+    Ok(())
+}
+
+pub(crate) fn check_positions(before: Positions, now: Positions) -> anyhow::Result<()> {
+    let is_monotonic = now.high_watermark >= before.high_watermark
+        && now.frontier >= before.frontier
+        && now.log_start >= before.log_start;
+    ensure!(is_monotonic, "the replica goes back from {before:?} to {now:?}");
+    Ok(())
+}
