@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
 use self::{
+    faults::Injector,
     member::{Member, MemberLife},
     observer::partitions,
 };
@@ -51,8 +52,8 @@ const STARTED_WITHIN: Duration = Duration::from_secs(60);
 const SETTLED_WITHIN: Duration = Duration::from_secs(120);
 /// Simulated time after the last write by which each replica has applied it.
 const CONVERGED_WITHIN: Duration = Duration::from_secs(5);
-/// A producer turns to another node when it has heard nothing for so long.
-const PRODUCER_PATIENCE: Duration = Duration::from_secs(2);
+/// A producer turns to another node when it has heard nothing for so long: longer than a node waits for a leader.
+const PRODUCER_PATIENCE: Duration = Duration::from_millis(2_200);
 const PRODUCER_PAUSE_MS_MAX: u64 = 120;
 
 /// Runs `seed`; prints a line of JSON with its verdict, and before it the trace if `prints`.
@@ -122,6 +123,10 @@ impl Cluster {
         self.accounts.get().expect("clients begin when the accounts are made")
     }
 
+    fn any_member(&self) -> &Member {
+        &self.members[usize::try_from(self.world.dice.below(NODES)).expect("few nodes")]
+    }
+
     fn is_damaged(&self, node: u64) -> bool {
         self.damaged.load(Ordering::Relaxed) == node
     }
@@ -167,7 +172,7 @@ impl Cluster {
         self.tasks.spawn(self.clone().observe());
         self.tasks.spawn(self.clone().read_often());
         self.tasks.spawn(self.clone().change_catalog());
-        self.fail_often().await?;
+        Injector::new(self).fail_often().await?;
         *self.mood.lock() = Mood::Well;
         sleep(Duration::from_secs(2)).await;
         self.world.producers.lock().iter_mut().for_each(|producer| producer.end());
@@ -285,7 +290,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The members of each group are those that the catalog places, as each node sees them.
+    /// Each replica is whole, and the members of each group are those that the catalog places, as each node sees them.
     fn check_members(&self) -> anyhow::Result<()> {
         for member in &self.members {
             let Some(life) = member.running() else { anyhow::bail!("node {} does not run", member.number()) };
@@ -297,7 +302,9 @@ impl Cluster {
             for id in partitions() {
                 let placed = cluster.replicas.iter().filter(|placed| placed.partition == id);
                 let placed: BTreeSet<ReplicaId> = placed.map(|placed| placed.id).collect();
-                let members = node.directory.local(id)?.members();
+                let partition = node.directory.local(id)?;
+                ensure!(partition.damage().is_none(), "node {number}: {id} is damaged");
+                let members = partition.members();
                 let is_settled = members.voters == placed && members.learners.is_empty();
                 ensure!(is_settled, "node {number}: {id} has {members:?}, not {placed:?}");
             }

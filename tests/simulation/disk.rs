@@ -23,6 +23,9 @@ use crate::{
 /// Part of the paths of one partition's segments. An open file keeps the name that it was made with, which is rarely `.seg`.
 pub(crate) const SEGMENTS: &str = "/events-0/";
 
+/// The style of a power loss that tears every write. Those below it are drawn.
+const TEARING: u64 = 4;
+
 /// The disk of one life.
 #[derive(Clone)]
 pub(crate) struct SimulatedDisk {
@@ -78,6 +81,10 @@ struct DiskState {
     ending: Option<(Moment, End)>,
     /// Calls that failed because the simulation wanted them to.
     failures: u64,
+    /// A power loss tears every write that is not synced.
+    tears: bool,
+    /// Those of the power loss that ended the life.
+    losses: Losses,
     /// The disk as the next life finds it.
     left: Option<MemoryFileSystem>,
 }
@@ -100,6 +107,15 @@ impl SimulatedDisk {
     /// Calls of this life that failed.
     pub(crate) fn failures(&self) -> u64 {
         self.shared.state.lock().failures
+    }
+
+    /// Lets a power loss tear every write that is not synced.
+    pub(crate) fn tear_writes(&self) {
+        self.shared.state.lock().tears = true;
+    }
+
+    pub(crate) fn losses(&self) -> Losses {
+        self.shared.state.lock().losses
     }
 
     /// Ends the life now.
@@ -127,14 +143,14 @@ impl Shared {
         let left = match end {
             End::PowerLoss => {
                 view.crash();
-                let style = dice.below(4);
+                let style = if state.tears { TEARING } else { dice.below(TEARING) };
                 self.memory.crashed(|unsynced| losses.keep(dice, style, &unsynced))
             }
             End::Kill | End::Stop | End::Exit(_) => self.memory.crashed(|_| Keep::All),
         };
         losses.count(&self.world);
         self.world.trace.add(format_args!("disk ends at operation {}: {end:?} {losses:?}", state.operations));
-        state.left = Some(left);
+        (state.left, state.losses) = (Some(left), losses);
         *self.machine.view.lock() = view;
         self.power.cut(end);
     }
@@ -185,12 +201,12 @@ impl Shared {
 }
 
 /// The unsynced changes that a power loss kept, lost and tore.
-#[derive(Debug, Default)]
-struct Losses {
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Losses {
     kept: u64,
-    lost_writes: u64,
+    pub(crate) lost_writes: u64,
     lost_names: u64,
-    torn: u64,
+    pub(crate) torn: u64,
 }
 
 impl Losses {
@@ -198,6 +214,7 @@ impl Losses {
         let keep = match style {
             0 => Keep::Nothing,
             1 if dice.chance(90) => Keep::All,
+            TEARING => Keep::Sectors(dice.next()),
             _ => match dice.below(3) {
                 0 => Keep::All,
                 1 => Keep::Nothing,

@@ -13,8 +13,6 @@ pub(crate) const SOURCE: &str = "/simulation";
 /// The producers are of these accounts in turn. There is one more than partitions: two share one, with the same keys and
 /// ids.
 pub(crate) const ACCOUNTS: u32 = 3;
-/// The keys of a producer follow those of the one before of its account.
-pub(crate) const KEYS_PER_PRODUCER: u32 = 4;
 /// The key of the events that are published at the end, until everything is settled: their delivery proves that rejected
 /// ones are at fault themselves.
 pub(crate) const CLOSING_KEY: u32 = 1_000;

@@ -9,6 +9,7 @@ pub(crate) struct FaultCounts {
     counts: BTreeMap<&'static str, u64>,
     /// Classes of faults that were drawn; true of one that bit.
     classes: BTreeMap<&'static str, bool>,
+    bites: usize,
 }
 
 impl FaultCounts {
@@ -27,6 +28,12 @@ impl FaultCounts {
     /// A fault of the class is over.
     pub(crate) fn add_drawn(&mut self, class: &'static str, has_bitten: bool) {
         *self.classes.entry(class).or_default() |= has_bitten;
+        self.bites += usize::from(has_bitten);
+    }
+
+    /// Faults that bit, of any class.
+    pub(crate) fn bites(&self) -> usize {
+        self.bites
     }
 
     pub(crate) fn classes(&self) -> impl Iterator<Item = (&'static str, bool)> {

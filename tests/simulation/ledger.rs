@@ -79,9 +79,7 @@ pub(crate) enum Fate {
         tenure: Tenure,
     },
     /// A later event of the key came before this one was taken: it must be a dead letter by then.
-    Passed {
-        tenure: Tenure,
-    },
+    Passed,
 }
 
 /// One event of a request, and the ledger as the event found it.
@@ -181,7 +179,7 @@ impl KeyDeliveries {
         } else {
             for (number, event) in (0..).zip(earlier) {
                 if event.fate == Fate::Open && !events.contains(&EventName { number, ..name }) {
-                    event.fate = Fate::Passed { tenure };
+                    event.fate = Fate::Passed;
                 }
             }
             if name.number == first_of_key { self.newest.replace((tenure, name.number)) } else { self.newest }

@@ -5,8 +5,10 @@
 //! randomness and threads. A seed that fails is run again with `simulate replay`.
 
 mod accounting;
+mod calls;
 mod closing;
 mod cluster;
+mod coverage;
 mod damage;
 mod disk;
 mod event;
@@ -20,6 +22,7 @@ mod plan;
 mod producer;
 mod reader;
 mod receiver;
+mod report;
 mod retention;
 mod runner;
 mod seed;

@@ -184,7 +184,10 @@ impl Oracle {
             return Ok(());
         }
         self.leaders.check_sender(node, partition, arrival)?;
-        delivery_order::check(arrival)?;
+        // An event that its producer gave up may be stored behind later ones.
+        if !self.given_up.contains(&arrival.name) {
+            delivery_order::check(arrival)?;
+        }
         if after_stop {
             repeats::check_after_stop(arrival)?;
         }

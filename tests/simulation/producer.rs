@@ -1,20 +1,14 @@
 //! Producers: each owns some keys, sends their events in order, and repeats what was not acknowledged until it is.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use fanfare_catalog::Tenant;
 use fanfare_ingest::Ingest;
 use tokio::time::sleep;
 
 use crate::{
-    event::{ACCOUNTS, EventName, KEYS_PER_PRODUCER},
+    calls::Call,
+    event::{ACCOUNTS, EventName},
     world::{Power, World},
 };
 
@@ -35,13 +29,8 @@ pub(crate) struct ProducerState {
 }
 
 impl ProducerState {
-    pub(crate) fn new() -> Self {
-        Self {
-            next: vec![0; KEYS_PER_PRODUCER as usize],
-            pending: Vec::new(),
-            made_us: BTreeMap::new(),
-            is_ended: false,
-        }
+    pub(crate) fn new(keys: u32) -> Self {
+        Self { next: vec![0; keys as usize], pending: Vec::new(), made_us: BTreeMap::new(), is_ended: false }
     }
 
     pub(crate) fn pending(&self) -> &[EventName] {
@@ -60,22 +49,6 @@ impl ProducerState {
 
     pub(crate) fn end(&mut self) {
         self.is_ended = true;
-    }
-}
-
-/// A call that waits for its answer, or was given up.
-struct PublishUnderWay<'a>(&'a AtomicU32);
-
-impl<'a> PublishUnderWay<'a> {
-    fn begin(calls: &'a AtomicU32) -> Self {
-        calls.fetch_add(1, Ordering::Relaxed);
-        Self(calls)
-    }
-}
-
-impl Drop for PublishUnderWay<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -112,7 +85,12 @@ impl Producer {
     /// The event number `number` of the producer's key `key`.
     fn name(&self, key: u32, number: u32) -> EventName {
         let (account, earlier) = (self.index % ACCOUNTS, self.index / ACCOUNTS);
-        EventName { account, key: earlier * KEYS_PER_PRODUCER + key, number }
+        EventName { account, key: earlier * self.world.topology.keys_per_producer() + key, number }
+    }
+
+    fn any_key(&self) -> u32 {
+        u32::try_from(self.world.dice.below(self.world.topology.keys_per_producer().into()))
+            .expect("few keys")
     }
 
     /// What is pending, or new events.
@@ -133,7 +111,7 @@ impl Producer {
                 return None;
             }
             for _ in 0..self.world.dice.between(1, BATCH_EVENTS_MAX) {
-                let key = u32::try_from(self.world.dice.below(KEYS_PER_PRODUCER.into())).expect("few keys");
+                let key = self.any_key();
                 let number = state.next[key as usize];
                 state.next[key as usize] += 1;
                 let name = self.name(key, number);
@@ -149,12 +127,13 @@ impl Producer {
         world.trace.add(format_args!("publish {batch:?}"));
         let events: Vec<Vec<u8>> = batch.iter().map(|name| name.encode()).collect();
         batch.iter().for_each(|name| world.oracle.lock().sent(*name));
-        let under_way = PublishUnderWay::begin(&world.publishing[self.index as usize]);
+        let call = Call::begin(&world.calls, self.index as usize);
         let outcomes = self.ingest.publish(self.tenant, events.iter().map(Vec::as_slice)).await;
-        drop(under_way);
         if self.power.is_off() {
+            drop(call);
             return std::future::pending().await;
         }
+        call.answer(&outcomes);
         for (name, outcome) in batch.iter().zip(&outcomes) {
             world.trace.add(format_args!("outcome {name} {outcome:?}"));
             world.oracle.lock().told(*name, outcome);
@@ -193,7 +172,7 @@ impl Producer {
     }
 
     fn any_acknowledged(&self) -> Option<EventName> {
-        let key = u32::try_from(self.world.dice.below(KEYS_PER_PRODUCER.into())).expect("few keys");
+        let key = self.any_key();
         let producers = self.world.producers.lock();
         let state = &producers[self.index as usize];
         let first = self.name(key, 0);

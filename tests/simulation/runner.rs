@@ -15,14 +15,15 @@ use std::{
 use fanfare_environment::Bug;
 use serde_json::Value;
 
-use crate::CLUSTER;
+use crate::{
+    CLUSTER,
+    report::{Report, violation},
+};
 
 /// Real time that a seed may take.
 const REAL_TIME_MAX: Duration = Duration::from_secs(120);
 /// The violation of a seed that ended without a verdict. It proves nothing about a planted bug.
 const NO_VERDICT: &str = "it gave no verdict: it panicked, or took more than two minutes";
-/// Violations that the report names.
-const NAMED_MAX: usize = 20;
 
 /// Runs seeds, each in a process of its own.
 #[derive(Clone, Copy)]
@@ -32,7 +33,7 @@ pub(crate) struct Runner {
 }
 
 impl Runner {
-    /// Runs `seeds`, and reports. Fails if any of them does.
+    /// Runs `seeds`, and reports. Fails if any of them does, or if together they prove too little.
     pub(crate) fn run(self, seeds: Range<u64>, bug: Option<Bug>) -> ExitCode {
         let began = Instant::now();
         let report = Mutex::new(Report::default());
@@ -43,7 +44,7 @@ impl Runner {
         });
         let report = report.into_inner().expect("no thread panics");
         report.print(began.elapsed().as_secs_f64());
-        if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        if report.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 
     /// Runs seeds below `end` with each of `bugs` until one is caught. Fails if a bug is not.
@@ -131,77 +132,4 @@ fn output(mut command: Command) -> Output {
     ended.1.notify_one();
     watch.join().expect("no thread panics");
     output
-}
-
-fn violation(verdict: &Value) -> Option<String> {
-    verdict["violation"].as_str().map(str::to_owned)
-}
-
-#[derive(Default)]
-struct Report {
-    seeds: u64,
-    simulated_s: f64,
-    acknowledged: u64,
-    requests: u64,
-    repeats_max: u64,
-    /// Numbers of seeds.
-    faults: BTreeMap<String, u64>,
-    /// By class of fault: the seeds that drew it, and those in which it bit.
-    classes: BTreeMap<String, (u64, u64)>,
-    ends: BTreeMap<String, u64>,
-    violations: BTreeMap<u64, String>,
-}
-
-impl Report {
-    fn add(&mut self, seed: u64, verdict: &Value) {
-        self.seeds += 1;
-        self.simulated_s += verdict["simulated_s"].as_f64().unwrap_or_default();
-        self.acknowledged += verdict["acknowledged"].as_u64().unwrap_or_default();
-        self.requests += verdict["requests"].as_u64().unwrap_or_default();
-        self.repeats_max = self.repeats_max.max(verdict["repeats_max"].as_u64().unwrap_or_default());
-        for fault in verdict["faults"].as_object().into_iter().flat_map(|faults| faults.keys()) {
-            *self.faults.entry(fault.clone()).or_default() += 1;
-        }
-        for (class, has_bitten) in verdict["classes"].as_object().into_iter().flatten() {
-            let (drawn, bitten) = self.classes.entry(class.clone()).or_default();
-            *drawn += 1;
-            *bitten += u64::from(has_bitten == true);
-        }
-        for end in verdict["ends"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-            let kind = end.split('(').next().unwrap_or_default();
-            *self.ends.entry(kind.to_owned()).or_default() += 1;
-        }
-        if let Some(violation) = violation(verdict) {
-            let errors = verdict["errors"].as_str().unwrap_or_default();
-            self.violations.insert(seed, format!("{violation} {errors}"));
-        }
-    }
-
-    fn print(&self, elapsed_s: f64) {
-        #[expect(clippy::cast_precision_loss, reason = "a number for people")]
-        let per_minute = self.seeds as f64 * 60.0 / elapsed_s;
-        println!(
-            "{} seeds, {:.0} s simulated, in {elapsed_s:.0} s: {per_minute:.0} seeds a minute",
-            self.seeds, self.simulated_s
-        );
-        println!(
-            "{} events acknowledged, {} requests; at most {} events of a partition again after a crash",
-            self.acknowledged, self.requests, self.repeats_max
-        );
-        println!("lives ended: {:?}", self.ends);
-        if !self.classes.is_empty() {
-            println!("classes of faults: seeds in which one bit, of those that drew it:");
-        }
-        for (class, (drawn, bitten)) in &self.classes {
-            println!("{bitten:>7} of {drawn:>4}  {class}");
-        }
-        println!("what happened, and in how many seeds:");
-        for (fault, seeds) in &self.faults {
-            println!("{seeds:>7}  {fault}");
-        }
-        for (seed, violation) in self.violations.iter().take(NAMED_MAX) {
-            println!("seed {seed} failed: {violation}");
-        }
-        println!("{} seeds failed; `simulate replay SEED` shows what happens", self.violations.len());
-    }
 }

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tracing_subscriber::{Registry, filter::EnvFilter, layer::SubscriberExt};
 
 use crate::{
-    damage,
+    coverage, damage,
     faults::FaultCounts,
     ledger::LifeStart,
     life::Life,
@@ -97,20 +97,25 @@ pub(crate) fn world(
     tracing::subscriber::set_global_default(subscriber).expect("the first subscriber");
     Arc::new(World {
         seed,
+        topology,
         retention,
         advance_interval_ms: if dice.chance(LONG_ADVANCE_CHANCE) { 2_000 } else { 50 },
         trace,
         dice: dice.clone(),
         oracle: Mutex::new(Oracle::default()),
-        producers: Mutex::new((0..PRODUCERS).map(|_| ProducerState::new()).collect()),
+        producers: Mutex::new(
+            (0..PRODUCERS).map(|_| ProducerState::new(topology.keys_per_producer())).collect(),
+        ),
         faults: Mutex::new(FaultCounts::default()),
-        publishing: Default::default(),
+        calls: Mutex::default(),
     })
 }
 
 /// Prints the verdict.
 pub(crate) fn report(world: &World, ends: &[End], elapsed_us: u64) -> ExitCode {
     world.trace.told().for_each(|event| world.count(event));
+    let counts = (world.topology == Topology::Cluster).then(|| coverage::counts(world));
+    let calls = *world.calls.lock();
     let oracle = world.oracle.lock();
     let violation = oracle.violation();
     let faults: serde_json::Map<String, serde_json::Value> =
@@ -127,6 +132,9 @@ pub(crate) fn report(world: &World, ends: &[End], elapsed_us: u64) -> ExitCode {
         "lines": world.trace.lines(),
         "simulated_s": elapsed_us as f64 / 1e6,
         "acknowledged": oracle.acknowledged.len(),
+        "counts": counts,
+        "calls": calls.begun,
+        "unknown_calls": calls.begun - calls.certain,
         "requests": oracle.ledger.requests,
         "repeats_max": oracle.repeats.most(),
         "ends": ends.iter().map(|end| format!("{end:?}")).collect::<Vec<_>>(),

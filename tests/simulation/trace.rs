@@ -97,6 +97,11 @@ impl Trace {
         self.0.lock().told[0]
     }
 
+    /// Uncommitted tails that replicas have cut.
+    pub(crate) fn truncations(&self) -> u64 {
+        self.0.lock().told[1]
+    }
+
     pub(crate) fn takeovers(&self) -> Takeovers {
         self.0.lock().takeovers
     }

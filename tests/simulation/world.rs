@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, AtomicU32, Ordering},
+    atomic::{AtomicBool, Ordering},
 };
 
 use fanfare_catalog::MemoryView;
@@ -12,12 +12,8 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::sync::Notify;
 
 use crate::{
-    faults::FaultCounts,
-    invariants::durability,
-    oracle::Oracle,
-    producer::{PRODUCERS, ProducerState},
-    retention::Retention,
-    trace::Trace,
+    calls::CallCounts, faults::FaultCounts, invariants::durability, oracle::Oracle, producer::ProducerState,
+    retention::Retention, trace::Trace,
 };
 
 /// Random numbers of the world, apart from those of the node.
@@ -115,6 +111,14 @@ pub(crate) enum Topology {
 }
 
 impl Topology {
+    /// The keys of a producer follow those of the one before of its account.
+    pub(crate) fn keys_per_producer(self) -> u32 {
+        match self {
+            Self::Node => 4,
+            Self::Cluster => 6,
+        }
+    }
+
     /// The lines of the product's log that are a part of the trace. A node alone has no takeovers: its leaders must forget
     /// nothing within one life.
     pub(crate) fn log_filter(self) -> &'static str {
@@ -127,6 +131,7 @@ impl Topology {
 
 pub(crate) struct World {
     pub(crate) seed: u64,
+    pub(crate) topology: Topology,
     pub(crate) retention: Retention,
     /// Progress that is not urgent is replicated after this.
     pub(crate) advance_interval_ms: u64,
@@ -135,8 +140,7 @@ pub(crate) struct World {
     pub(crate) oracle: Mutex<Oracle>,
     pub(crate) producers: Mutex<Vec<ProducerState>>,
     pub(crate) faults: Mutex<FaultCounts>,
-    /// Calls of each producer that wait for their answer.
-    pub(crate) publishing: [AtomicU32; PRODUCERS as usize],
+    pub(crate) calls: Mutex<CallCounts>,
 }
 
 impl World {

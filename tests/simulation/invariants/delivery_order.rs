@@ -1,17 +1,18 @@
-//! One leader sends the events of a key in their order, and the redriven letters of a key in theirs.
+//! First deliveries of a key are in the order of its events, through all crashes and fail-overs. One leader keeps that
+//! order for its repeats too, and for the redriven letters of a key.
 
 use anyhow::ensure;
 
 use crate::ledger::{Arrival, Fate};
 
 pub(crate) fn check(arrival: &Arrival) -> anyhow::Result<()> {
-    let Arrival { path, name, tenure, newest_of_key, first_of_key, before } = *arrival;
+    let Arrival { path, name, newest_of_key, first_of_key, before, .. } = *arrival;
     let is_overtaken = newest_of_key.is_some_and(|newest| newest > name.number);
     if before.is_redriven {
         ensure!(!is_overtaken, "{path} got the dead letter {name} after {newest_of_key:?} of the same key");
         return Ok(());
     }
-    let is_in_order = !is_overtaken && name.number >= first_of_key && before.fate != Fate::Passed { tenure };
+    let is_in_order = !is_overtaken && name.number >= first_of_key && before.fate != Fate::Passed;
     ensure!(is_in_order, "{path} got {name} after {newest_of_key:?} of the same key");
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{bail, ensure};
-use fanfare_model::PartitionId;
+use fanfare_model::{PartitionId, Stream};
 use fanfare_raft::{LeaderLease, Role};
 use tokio::{sync::watch, time::Instant};
 
@@ -43,6 +43,14 @@ impl Leaders {
         let first = *self.elected.entry((group, term)).or_insert(node);
         ensure!(first == node, "nodes {first} and {node} were both elected by {group:?} in term {term}");
         Ok(())
+    }
+
+    /// True if a partition of events has had two leaders.
+    pub(crate) fn has_changed(&self) -> bool {
+        let elections = || self.elected.iter().map(|((group, _), node)| (*group, *node));
+        elections().zip(elections().skip(1)).any(|((group, node), (next_group, next_node))| {
+            group == next_group && node != next_node && group.is_some_and(|id| id.stream == Stream::Events)
+        })
     }
 
     pub(crate) fn note_acting(&mut self, partition: PartitionId, mut leader: ActingLeader) {

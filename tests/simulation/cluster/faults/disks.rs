@@ -1,0 +1,80 @@
+//! Faults of one node's disk: calls that fail, no room, no speed, and damaged files.
+
+use std::time::Duration;
+
+use fanfare_log::memory::Failure;
+use tokio::time::{Instant, timeout};
+
+use super::Injector;
+use crate::{damage, world::End};
+
+/// A call that is to fail is waited for so long.
+const FAILURE_PATIENCE: Duration = Duration::from_secs(2);
+
+/// A write, a sync or any call fails with EIO. The node is started again if it ends for that.
+pub(super) async fn fail_call(injector: &Injector<'_>) -> anyhow::Result<bool> {
+    let (place, _) = injector.victim().await;
+    let (cluster, life) = (injector.cluster, injector.life(place));
+    let (memory, before) = (life.disk.memory(), life.disk.failures());
+    let passing = cluster.world.dice.below(60);
+    cluster.damage_begins(life.number);
+    match cluster.world.dice.below(3) {
+        0 => memory.fail_write(passing, Failure::Io),
+        1 => memory.fail_sync(passing, Failure::Io),
+        _ => memory.fail_call(passing, Failure::Io),
+    }
+    match timeout(FAILURE_PATIENCE, life.power.off()).await {
+        Ok(end) => restart(injector, place, end).await?,
+        // Or the call would fail during another fault.
+        Err(_) if memory.has_fault() => restart(injector, place, End::Kill).await?,
+        Err(_) => {}
+    }
+    injector.mended("a node does not get over a failed call").await?;
+    cluster.damage_ends();
+    Ok(life.disk.failures() > before)
+}
+
+/// Little more fits on the disk for a while. The node is started again if it ends for that.
+pub(super) async fn fill(injector: &Injector<'_>) -> anyhow::Result<bool> {
+    let (place, _) = injector.victim().await;
+    let (world, life) = (&injector.cluster.world, injector.life(place));
+    let failures = || life.disk.failures() + world.calls.lock().refused_for_full_disk;
+    let before = failures();
+    life.disk.memory().leave_free(world.dice.between(1 << 10, 128 << 10));
+    let ended = timeout(Duration::from_millis(world.dice.between(500, 4_000)), life.power.off()).await;
+    life.disk.memory().leave_free(1 << 40);
+    if let Ok(end) = ended {
+        restart(injector, place, end).await?;
+    }
+    Ok(failures() > before)
+}
+
+async fn restart(injector: &Injector<'_>, place: usize, end: End) -> anyhow::Result<()> {
+    let member = &injector.cluster.members[place];
+    member.end(injector.cluster, end).await?;
+    injector.pause(10, 2_000).await;
+    injector.start(&[member]).await
+}
+
+pub(super) async fn slow_down(injector: &Injector<'_>) -> bool {
+    let (place, _) = injector.victim().await;
+    let (life, began) = (injector.life(place), Instant::now());
+    life.simulation.slow_down(Duration::from_millis(injector.cluster.world.dice.between(20, 400)));
+    injector.pause(500, 4_000).await;
+    life.simulation.slow_down(Duration::ZERO);
+    injector.has_late_ack_since(began)
+}
+
+/// A node finds its copy of a partition damaged at a start.
+pub(super) async fn damage(injector: &Injector<'_>) -> anyhow::Result<bool> {
+    let cluster = injector.cluster;
+    let member = cluster.any_member();
+    member.end(cluster, End::Kill).await?;
+    let partition = damage::break_newest(&member.machine().disk.lock(), &cluster.world.dice);
+    cluster.world.trace.add(format_args!("damage of {partition:?} at node {}", member.number()));
+    cluster.damage_begins(member.number());
+    injector.start(&[member]).await?;
+    injector.mended("a damaged replica is not replaced").await?;
+    cluster.damage_ends();
+    Ok(partition.is_some())
+}

@@ -1,0 +1,78 @@
+//! Faults of the links between nodes. The injector mends them afterwards.
+
+use std::time::Duration;
+
+use fanfare_raft::memory::LinkFaults;
+use tokio::time::Instant;
+
+use super::Injector;
+
+pub(super) async fn cut_off(injector: &Injector<'_>) -> bool {
+    let (place, has_bitten) = injector.victim().await;
+    let number = injector.cluster.members[place].number();
+    injector.others(number).for_each(|other| injector.cluster.network.cut(number, other));
+    injector.pause(100, 4_000).await;
+    has_bitten
+}
+
+/// The node is heard and hears nothing, or the other way round.
+pub(super) async fn cut_one_way(injector: &Injector<'_>) -> bool {
+    let cluster = injector.cluster;
+    let (place, has_bitten) = injector.victim().await;
+    let (number, hears) = (cluster.members[place].number(), cluster.world.dice.chance(50));
+    for other in injector.others(number) {
+        let (from, to) = if hears { (number, other) } else { (other, number) };
+        cluster.network.cut_one_way(from, to);
+    }
+    injector.pause(100, 4_000).await;
+    has_bitten
+}
+
+/// A leader appends what nobody gets, until another one has written in its place.
+pub(super) async fn leave_uncommitted_tail(injector: &Injector<'_>) -> bool {
+    let (place, _) = injector.victim().await;
+    let cluster = injector.cluster;
+    let (number, before) = (cluster.members[place].number(), cluster.world.trace.truncations());
+    injector.others(number).for_each(|other| cluster.network.cut(number, other));
+    injector.pause(1_300, 2_000).await;
+    cluster.network.mend();
+    injector.pause(300, 800).await;
+    cluster.world.trace.truncations() > before
+}
+
+/// The messages of one node take long, so that its lease is at stake.
+pub(super) async fn delay(injector: &Injector<'_>) -> bool {
+    let (place, _) = injector.victim().await;
+    let (cluster, began) = (injector.cluster, Instant::now());
+    let number = cluster.members[place].number();
+    for other in injector.others(number) {
+        for (from, to) in [(number, other), (other, number)] {
+            let delay = Duration::from_millis(cluster.world.dice.between(20, 300));
+            cluster.network.disturb(from, to, LinkFaults { delay, ..LinkFaults::default() });
+        }
+    }
+    injector.pause(500, 3_000).await;
+    injector.has_late_ack_since(began)
+}
+
+/// All links lose, repeat, swap and delay messages.
+pub(super) async fn disturb(injector: &Injector<'_>) -> bool {
+    let cluster = injector.cluster;
+    let dice = &cluster.world.dice;
+    let links = || cluster.members.iter().flat_map(|from| cluster.members.iter().map(move |to| (from, to)));
+    for (from, to) in links() {
+        let faults = LinkFaults {
+            delay: Duration::from_millis(dice.below(30)),
+            loses_every: dice.between(5, 60),
+            repeats_every: dice.between(5, 60),
+            swaps_every: dice.between(5, 60),
+            corrupts_snapshots_every: 0,
+        };
+        cluster.network.disturb(from.number(), to.number(), faults);
+    }
+    injector.pause(500, 4_000).await;
+    links().any(|(from, to)| {
+        let report = cluster.network.report(from.number(), to.number());
+        report.lost > 0 && report.repeated > 0 && report.swapped > 0
+    })
+}

@@ -1,0 +1,192 @@
+//! Faults of processes and machines: kills, power losses, restarts, absences, and clocks that are set wrong.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use anyhow::{Context, ensure};
+use fanfare_catalog::Broker;
+use fanfare_environment::Clock;
+use fanfare_model::{BrokerId, PartitionId};
+use fanfare_raft::{Role, memory::LinkFaults};
+use futures_util::future::try_join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Injector, MENDED_WITHIN, leads, leads_events};
+use crate::{
+    cluster::{member::Member, observer::partitions},
+    disk::{Losses, Moment, SEGMENTS},
+    node::PARTITIONS,
+    receiver::Mood,
+    world::End,
+};
+
+/// A power loss that is to hit a sync waits for it so long.
+const SYNC_PATIENCE: Duration = Duration::from_secs(2);
+const DAY_MS: u64 = 86_400_000;
+/// A wall clock further off than this is not followed.
+const CLOCK_OFF_MS: u64 = 500;
+
+/// Kills one node, or several at once.
+pub(super) async fn kill(injector: &Injector<'_>) -> anyhow::Result<bool> {
+    let (first, has_bitten) = injector.victim().await;
+    let dice = &injector.cluster.world.dice;
+    let count = if dice.chance(60) { 1 } else { usize::try_from(dice.between(2, 3)).expect("few nodes") };
+    crash(injector, first, count, End::Kill).await?;
+    Ok(has_bitten)
+}
+
+/// So many machines lose their power at once, mostly right before the first one syncs events.
+pub(super) async fn lose_power(injector: &Injector<'_>, count: usize) -> anyhow::Result<bool> {
+    let (first, _) = injector.victim().await;
+    if injector.cluster.world.dice.chance(70) {
+        lose_power_before_sync(injector, first).await;
+    }
+    let losses = crash(injector, first, count, End::PowerLoss).await?;
+    Ok(losses.iter().any(|losses| losses.lost_writes + losses.torn > 0))
+}
+
+pub(super) async fn tear_write(injector: &Injector<'_>) -> anyhow::Result<bool> {
+    let (place, _) = injector.victim().await;
+    injector.life(place).disk.tear_writes();
+    lose_power_before_sync(injector, place).await;
+    Ok(crash(injector, place, 1, End::PowerLoss).await?[0].torn > 0)
+}
+
+async fn lose_power_before_sync(injector: &Injector<'_>, place: usize) {
+    let (life, passing) = (injector.life(place), injector.cluster.world.dice.below(10));
+    life.disk.end_at(Moment::BeforeSync { part: SEGMENTS, passing }, End::PowerLoss);
+    drop(timeout(SYNC_PATIENCE, life.power.off()).await);
+}
+
+/// Ends `count` nodes from the place `first` on at once, and starts them again. Gives what each disk has lost.
+async fn crash(injector: &Injector<'_>, first: usize, count: usize, end: End) -> anyhow::Result<Vec<Losses>> {
+    let cluster = injector.cluster;
+    cluster.world.trace.add(format_args!("{end:?} of {count} nodes from place {first} on"));
+    let chosen: Vec<&Member> = cluster.members.iter().cycle().skip(first).take(count).collect();
+    let disks: Vec<_> = chosen.iter().filter_map(|member| Some(member.running()?.disk.clone())).collect();
+    try_join_all(chosen.iter().map(|member| member.end(cluster, end.clone()))).await?;
+    injector.pause(10, 3_000).await;
+    injector.start(&chosen).await?;
+    Ok(disks.iter().map(|disk| disk.losses()).collect())
+}
+
+/// A leader gives a partition to another replica, as `fanfare cluster transfer-leader` has it do.
+pub(super) async fn transfer(injector: &Injector<'_>) -> anyhow::Result<bool> {
+    let (place, _) = injector.victim().await;
+    let Some(id) = injector.led_with_appends(&injector.cluster.members[place]) else { return Ok(false) };
+    let partition = injector.life(place).node.directory.local(id)?;
+    // The leader refuses itself, and a replica that lags.
+    for successor in partition.members().voters {
+        if partition.transfer_leadership(successor).await.is_ok() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+pub(super) async fn restart_in_turn(injector: &Injector<'_>) -> anyhow::Result<bool> {
+    let mut has_moved = false;
+    for member in &injector.cluster.members {
+        has_moved |= leads_events(member);
+        member.end(injector.cluster, End::Stop).await?;
+        injector.start(&[member]).await?;
+    }
+    Ok(has_moved)
+}
+
+/// A leader reaches one follower alone, which is killed and started at once: it has forgotten the lease that it granted,
+/// and the other follower asks for its vote. Nothing is written meanwhile, or the other one would lack entries and get
+/// no vote for that alone.
+pub(super) async fn crash_between(injector: &Injector<'_>) -> anyhow::Result<bool> {
+    let cluster = injector.cluster;
+    let dice = &cluster.world.dice;
+    let chosen = partitions()
+        .nth(usize::try_from(dice.below(4)).expect("a few"))
+        .unwrap_or_else(|| PartitionId::dead_letters(0));
+    let Some(leader) = cluster.members.iter().position(|member| leads(member, chosen)) else {
+        return Ok(false);
+    };
+    let (other, between) = ((leader + 1) % cluster.members.len(), (leader + 2) % cluster.members.len());
+    cluster.is_quiet.store(true, Ordering::Relaxed);
+    injector.pause(200, 500).await;
+    cluster.network.cut(cluster.members[leader].number(), cluster.members[other].number());
+    injector.pause(800, 1_600).await;
+    let has_bitten = leads(&cluster.members[leader], chosen);
+    let between = &cluster.members[between];
+    between.end(cluster, End::Kill).await?;
+    if dice.chance(70) {
+        // Or the leader's next heartbeat would tell the node of the leader before the other follower asks.
+        cluster.network.cut(cluster.members[leader].number(), between.number());
+    }
+    injector.start(&[between]).await?;
+    injector.pause(100, 500).await;
+    cluster.is_quiet.store(false, Ordering::Relaxed);
+    Ok(has_bitten)
+}
+
+/// A node is down until the others have trimmed what it lacks.
+pub(super) async fn stay_away(injector: &Injector<'_>) -> anyhow::Result<bool> {
+    let cluster = injector.cluster;
+    let (place, _) = injector.victim().await;
+    let (member, before) = (&cluster.members[place], cluster.world.trace.snapshots());
+    member.end(cluster, End::PowerLoss).await?;
+    *cluster.mood.lock() = Mood::Well;
+    injector.pause(9_000, 14_000).await;
+    // A message takes time, or what is sent again at once would stop the clock.
+    let (delay, every) = (Duration::from_millis(1), cluster.world.dice.below(4));
+    for other in injector.others(member.number()) {
+        let faults = LinkFaults { delay, corrupts_snapshots_every: every, ..LinkFaults::default() };
+        cluster.network.disturb(other, member.number(), faults);
+    }
+    injector.start(&[member]).await?;
+    injector.pause(500, 1_000).await;
+    cluster.network.mend();
+    Ok(cluster.world.trace.snapshots() > before)
+}
+
+/// A machine is lost with its disk, and an empty one takes its place, as `fanfare cluster replace` does it.
+pub(super) async fn replace(injector: &Injector<'_>) -> anyhow::Result<bool> {
+    let cluster = injector.cluster;
+    let (place, _) = injector.victim().await;
+    let lost = &cluster.members[place];
+    lost.end(cluster, End::PowerLoss).await?;
+    let helper = cluster.members[(place + 1) % cluster.members.len()].running().context("the others run")?;
+    let deadline = Instant::now() + MENDED_WITHIN;
+    let expected = loop {
+        let old = BrokerId(lost.number());
+        let replaced = helper.node.catalog.assignment().replace_broker(old, &format!("place-{place}")).await;
+        // The answer may have been lost, and the change be made.
+        let view = helper.node.catalog.view();
+        let expected = view.cluster.brokers.values().find(|broker| !Broker::has_joined(broker));
+        if let Some(expected) = expected {
+            break expected.id;
+        }
+        ensure!(Instant::now() < deadline, "two nodes of three replace no node: {replaced:?}");
+        sleep(Duration::from_millis(100)).await;
+    };
+    lost.replace(expected.0);
+    injector.start(&[lost]).await?;
+    injector.mended("a lost node is not replaced").await?;
+    Ok(true)
+}
+
+/// A wall clock is set wrong, and stays so until another one is: those of two nodes are right.
+pub(super) async fn jump_clock(injector: &Injector<'_>) -> bool {
+    let cluster = injector.cluster;
+    let dice = &cluster.world.dice;
+    let (place, _) = injector.victim().await;
+    let life = injector.life(place);
+    let ms = i64::try_from(dice.between(60_000, 2 * DAY_MS)).expect("a few days");
+    cluster.members.iter().for_each(|member| member.set_clock(0));
+    cluster.members[place].set_clock(if dice.chance(50) { ms } else { -ms });
+    // At once, or a while later, as nodes do it each minute.
+    if dice.chance(50) {
+        cluster.compare_clocks();
+    }
+    injector.pause(200, 1_500).await;
+    (0..PARTITIONS).any(|index| {
+        let Ok(partition) = life.node.directory.local(PartitionId::events(index)) else { return false };
+        let wall_ms = life.simulation.clock().unix_ms();
+        let leads = matches!(*partition.role().borrow(), Role::Leader { .. });
+        leads && partition.now().0.abs_diff(wall_ms) > CLOCK_OFF_MS
+    })
+}
