@@ -16,7 +16,7 @@ use fanfare_tests::{
     client::{Client, assert_accounted},
     dice::Dice,
     node::Node,
-    receivers::{Behaviour, Receivers},
+    receivers::{Behaviour, Receivers, SINK_TIMEOUT},
 };
 use tokio::{
     sync::watch,
@@ -37,8 +37,6 @@ const DEADLINE: Duration = Duration::from_secs(240);
 const KILL_DELAY_MS: u64 = 200;
 /// Between two looks at the numbers of a subscription.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Of a request; a slow machine must not make it look as if an answer had come too late.
-const TIMEOUT_SECONDS: i64 = 3;
 
 /// One account, whose clients follow the node through its lives.
 struct Account {
@@ -157,8 +155,7 @@ async fn create_accounts(node: &Node, receivers: &Receivers) -> anyhow::Result<V
                 batch_events_max: if behaviour == Behaviour::TakesBatches { 50 } else { 0 },
                 ..WebhookSink::default()
             };
-            let mut delivery = DeliverySettings::default();
-            delivery.timeout.get_or_insert_default().seconds = TIMEOUT_SECONDS;
+            let delivery = DeliverySettings { timeout: Some(SINK_TIMEOUT.try_into()?), ..Default::default() };
             let kind = Some(Kind::Webhook(webhook));
             let sink = client.create_sink(Sink { kind, delivery: Some(delivery), ..Sink::default() }).await?;
             subscriptions.push(client.create_subscription(EVENT_TYPE, &sink).await?);

@@ -22,6 +22,8 @@ pub struct EventName {
 pub enum Answer {
     /// Taken, and said so.
     Accepted,
+    /// Taken, and said so when the node may have stopped waiting.
+    AcceptedLate,
     /// Taken, but the node was told otherwise, or nothing.
     AcceptedUnheard,
     /// Refused for good.
@@ -130,27 +132,25 @@ impl Ledger {
         Ok(())
     }
 
-    /// The most events that came again after one kill although the node had heard that they were taken.
+    /// The most events that came again after one kill although the node was told that they were taken.
     ///
     /// # Errors
-    /// If they are more than `window`, or one came again without a kill.
+    /// If they are more than `window`, or one came again without a kill or a late answer.
     pub fn check_repeats(&self, window: usize) -> anyhow::Result<usize> {
-        let mut heard_in = BTreeMap::new();
+        let mut told = BTreeMap::<EventName, &Receipt>::new();
         let mut repeats: BTreeMap<u32, BTreeSet<EventName>> = BTreeMap::new();
         for receipt in &self.receipts {
-            if let Some(life) = heard_in.get(&receipt.event) {
-                ensure!(
-                    *life != receipt.life,
-                    "{} came again without a kill, at {:?} in life {life}",
-                    receipt.event,
-                    receipt.at
-                );
-                repeats.entry(receipt.life).or_default().insert(receipt.event);
+            let Receipt { event, at, life, answer } = *receipt;
+            match told.remove(&event) {
+                Some(earlier) if earlier.life != life => drop(repeats.entry(life).or_default().insert(event)),
+                Some(earlier) => ensure!(
+                    earlier.answer == Answer::AcceptedLate,
+                    "{event} came again without a kill, at {at:?} in life {life}"
+                ),
+                None => {}
             }
-            if receipt.answer == Answer::Accepted {
-                heard_in.insert(receipt.event, receipt.life);
-            } else {
-                heard_in.remove(&receipt.event);
+            if matches!(answer, Answer::Accepted | Answer::AcceptedLate) {
+                told.insert(event, receipt);
             }
         }
         let most = repeats.values().map(BTreeSet::len).max().unwrap_or_default();
@@ -181,7 +181,7 @@ impl Ledger {
 
 impl Receipt {
     fn is_accepted(&self) -> bool {
-        matches!(self.answer, Answer::Accepted | Answer::AcceptedUnheard)
+        matches!(self.answer, Answer::Accepted | Answer::AcceptedLate | Answer::AcceptedUnheard)
     }
 }
 

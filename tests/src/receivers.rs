@@ -33,8 +33,11 @@ use crate::{
 /// A request without a route, which any connection answers at once.
 const PING: &[u8] = b"GET /ping HTTP/1.1\r\nhost: receivers\r\nconnection: close\r\n\r\n";
 
-/// An answer that takes so long may miss the node's timeout. Only an overloaded machine makes one.
-const ANSWER_LATE: Duration = Duration::from_secs(1);
+/// The timeout of sinks whose repeats are judged.
+pub const SINK_TIMEOUT: Duration = Duration::from_secs(3);
+/// An answer that takes so long may miss that timeout, which began before the request was read. Only an overloaded machine
+/// makes one.
+const ANSWER_LATE: Duration = SINK_TIMEOUT.saturating_sub(Duration::from_secs(1));
 
 /// Listens until it is dropped.
 pub struct Receivers {
@@ -185,7 +188,7 @@ impl Route {
     fn answered(&self, receipts: Range<usize>, now: Duration) {
         for receipt in &mut self.ledger.lock().receipts[receipts] {
             if receipt.answer == Answer::Accepted && receipt.at + ANSWER_LATE <= now {
-                receipt.answer = Answer::AcceptedUnheard;
+                receipt.answer = Answer::AcceptedLate;
             }
         }
     }

@@ -98,6 +98,15 @@ fn repeats_beyond_the_window_or_without_a_kill_are_found() {
 }
 
 #[test]
+fn a_late_answer_excuses_a_retry_and_not_a_repeat_beyond_the_window() {
+    let mut late = ledger();
+    late.receipts[7].answer = Answer::AcceptedLate;
+    late.receipts[3].answer = Answer::AcceptedLate;
+    assert_eq!(late.check_repeats(WINDOW).unwrap(), 2);
+    assert_found(late.check_repeats(WINDOW - 1), "2 events came again");
+}
+
+#[test]
 fn requests_in_a_silence_are_found() {
     assert_found(ledger().check_silences(&[silence(8, 9)], &BTreeMap::new()), "came in");
     let new = [(event(1, 2), Duration::from_millis(8_500))].into();
