@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::Context;
+use fanfare_proto::cloudevents::v1::CloudEvent;
 use fanfare_testkit::eventually;
 use fanfare_tests::{
     client::{Client, event},
@@ -48,6 +49,12 @@ pub(crate) struct Producer {
     pub(crate) dice: Dice,
     /// Number of events after which only few follow, and none of a key that receivers refuse.
     pub(crate) events: usize,
+}
+
+/// The event as it is published, with data that no other one has.
+pub(crate) fn event_of(name: EventName) -> CloudEvent {
+    let data = serde_json::json!({ "key": name.key, "number": name.number });
+    event(EVENT_TYPE, &name.to_string(), &format!("key-{}", name.key), &data)
 }
 
 impl Published {
@@ -99,9 +106,7 @@ impl Producer {
                 names.iter().filter(|name| !published.contains_key(name)).collect()
             };
             let client = self.clients.borrow().clone();
-            let events = open.iter().map(|name| {
-                event(EVENT_TYPE, &name.to_string(), &format!("key-{}", name.key), &serde_json::json!({}))
-            });
+            let events = open.iter().map(|name| event_of(**name));
             let results = timeout(ANSWER_DEADLINE, client.publish_batch(events.collect())).await??;
             for (name, result) in open.into_iter().zip(results) {
                 let stored = result.with_context(|| format!("publish {name}"))?;

@@ -3,20 +3,23 @@
 use std::{collections::BTreeSet, fmt, fmt::Write, fs, path::Path, time::Duration};
 
 use anyhow::ensure;
-use fanfare_proto::v1::SubscriptionStats;
+use fanfare_proto::{cloudevents::v1::CloudEvent, v1::SubscriptionStats};
 use fanfare_tests::{
     ledger::{EventName, Ledger},
     receivers::Behaviour,
 };
 
-use crate::{plan::WINDOW, producer::Published};
+use crate::{
+    plan::WINDOW,
+    producer::{Published, event_of},
+};
 
 /// One subscription at the end: by its receiver, and by the node.
 pub(crate) struct Judged {
     pub(crate) behaviour: Behaviour,
     pub(crate) ledger: Ledger,
     pub(crate) stats: SubscriptionStats,
-    pub(crate) letters: Vec<String>,
+    pub(crate) letters: Vec<CloudEvent>,
 }
 
 /// One kind of receiver, of all accounts.
@@ -44,7 +47,7 @@ impl Judged {
         let Self { behaviour, ledger, stats, letters } = self;
         let times = published.events();
         let events: BTreeSet<EventName> = times.keys().copied().collect();
-        let dead = letters.iter().map(|id| id.parse()).collect::<anyhow::Result<BTreeSet<EventName>>>()?;
+        let dead = letters.iter().map(name_of_whole).collect::<anyhow::Result<BTreeSet<EventName>>>()?;
         ledger.check_complete(&events, &dead)?;
         ledger.check_order()?;
         ledger.check_letters(&dead)?;
@@ -73,6 +76,13 @@ impl Judged {
             latencies: accepted.iter().map(|(event, at)| at.saturating_sub(times[event])).collect(),
         })
     }
+}
+
+/// Fails unless the dead letter holds the event as it was published.
+fn name_of_whole(letter: &CloudEvent) -> anyhow::Result<EventName> {
+    let name = letter.id.parse()?;
+    ensure!(*letter == event_of(name), "the dead letter of {name} holds {letter:?}");
+    Ok(name)
 }
 
 impl Verdict {

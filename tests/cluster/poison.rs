@@ -49,7 +49,8 @@ async fn each_refused_event_has_one_dead_letter_whoever_leads_the_letters() -> a
         .await?;
     }
     for client in &clients {
-        let mut letters = client.dead_letters(&subscription).await?;
+        let mut letters =
+            Vec::from_iter(client.dead_letters(&subscription).await?.into_iter().map(|event| event.id));
         letters.sort_unstable();
         ensure!(letters.iter().eq(&poison), "{} letters of {} events", letters.len(), poison.len());
     }

@@ -141,11 +141,11 @@ impl Client {
         Ok(deleted.into_inner().reconciling)
     }
 
-    /// Ids of the events that a subscription has as dead letters, repeats included.
+    /// The events that a subscription has as dead letters, repeats included.
     ///
     /// # Errors
     /// As the service answers.
-    pub async fn dead_letters(&self, subscription: &str) -> anyhow::Result<Vec<String>> {
+    pub async fn dead_letters(&self, subscription: &str) -> anyhow::Result<Vec<CloudEvent>> {
         let (mut events, mut page_token) = (Vec::new(), String::new());
         loop {
             let request = ListDeadLettersRequest {
@@ -156,7 +156,7 @@ impl Client {
             let page = self.0.dead_letters().list_dead_letters(request).await?.into_inner();
             for letter in page.dead_letters {
                 let event = letter.event.and_then(|stored| stored.event).context("the event of a letter")?;
-                events.push(event.id);
+                events.push(event);
             }
             page_token = page.next_page_token;
             if page_token.is_empty() {
