@@ -27,6 +27,7 @@ use fanfare_tests::{
     cluster::Cluster,
     node::Node,
     receivers::{Behaviour, Receivers},
+    variables::number,
 };
 use tokio::task::JoinSet;
 
@@ -130,8 +131,7 @@ async fn run_on(node: &mut Node, attack: Attack, content: Content) -> anyhow::Re
     let sent = Arc::new(AtomicUsize::new(0));
     let mut attacking = JoinSet::new();
     attacking.spawn(attacker.run(sent.clone()));
-    let latencies =
-        bystander.run(env::var("FANFARE_ATTACKS_SECONDS").map_or(Ok(3), |text| text.parse())?).await?;
+    let latencies = bystander.run(number("FANFARE_ATTACKS_SECONDS", 3)?).await?;
     let memory_bytes_max = node.memory_bytes_max()?;
     ensure!(memory_bytes_max <= MEMORY_BYTES_MAX, "{} MiB of memory", memory_bytes_max >> 20);
     let exit = node.stop().await?;

@@ -4,7 +4,7 @@ mod activity;
 mod poison;
 mod routing;
 
-use std::{env, fs, path::Path, process::Command, time::Duration};
+use std::{fs, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context, ensure};
 use fanfare_proto::v1::{NodeState, ReplicaState};
@@ -16,6 +16,7 @@ use fanfare_tests::{
     node::program,
     receiver::Receiver,
     segments::{damage_after, segments_with},
+    variables::number,
 };
 use tonic::Code;
 
@@ -80,7 +81,7 @@ async fn nothing_acknowledged_is_lost_or_skipped_when_nodes_are_killed() -> anyh
     let first = clients(&cluster, &key).await?;
     let subscription = first[0].subscribe(EVENT_TYPE, &receiver.url()).await?;
 
-    let kills = env::var("FANFARE_CLUSTER_KILLS").map_or(Ok(KILLS), |kills| kills.parse())?;
+    let kills = number("FANFARE_CLUSTER_KILLS", KILLS)?;
     let mut pauses = Vec::new();
     let producers = Producers::start(PRODUCERS, EVENT_TYPE, first);
     for round in 0..kills {

@@ -22,7 +22,7 @@ async fn each_refused_event_has_one_dead_letter_whoever_leads_the_letters() -> a
     let subscription = subscribe(&clients[0], receiver.url()).await?;
     let nodes: Vec<_> = clients[0].cluster().await?.nodes.iter().map(|node| node.id).collect();
 
-    let seconds = env::var("FANFARE_POISON_SECONDS").map_or(Ok(0), |seconds| seconds.parse())?;
+    let seconds = number("FANFARE_POISON_SECONDS", 0)?;
     let (started, mut poison, healthy) = (Instant::now(), BTreeSet::new(), Cell::new(0));
     for round in (0..).take_while(|round| *round < ROUNDS_MIN || started.elapsed().as_secs() < seconds) {
         let client = &clients[round % 3];

@@ -1,6 +1,6 @@
 //! Variables of the environment that make another run of a suite.
 
-use std::env;
+use std::{env, num::ParseIntError, str::FromStr};
 
 use anyhow::Context;
 
@@ -8,7 +8,7 @@ use anyhow::Context;
 ///
 /// # Errors
 /// If the value is no number.
-pub fn number(variable: &str, otherwise: u64) -> anyhow::Result<u64> {
+pub fn number<N: FromStr<Err = ParseIntError>>(variable: &str, otherwise: N) -> anyhow::Result<N> {
     let given = env::var(variable).ok();
     given.map_or(Ok(otherwise), |text| text.parse().with_context(|| format!("{variable}={text}")))
 }
