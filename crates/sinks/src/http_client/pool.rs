@@ -59,7 +59,6 @@ pub(super) struct Pool {
     connections: TaskTracker,
     returned: Notify,
     reuse_wait_max: Duration,
-    burst: Mutex<Burst>,
 }
 
 /// Connections without a request, the longest idle first.
@@ -68,6 +67,8 @@ struct Idle {
     connections: VecDeque<IdleConnection>,
     /// A task runs that closes connections at the end of their idle time.
     has_closer: bool,
+    /// Under this lock because each request takes it anyway.
+    burst: Burst,
 }
 
 struct IdleConnection {
@@ -112,7 +113,6 @@ impl Pool {
             connections: TaskTracker::new(),
             returned: Notify::new(),
             reuse_wait_max: REUSE_WAIT_MAX,
-            burst: Mutex::default(),
         }
     }
 
@@ -128,8 +128,11 @@ impl Pool {
 
     /// Waits until the account may have another connection; none if an idle one is there instead.
     pub(super) async fn permit(&self) -> Result<Option<DialPermit>, RequestError> {
-        let reuse_until = self.burst.lock().join(Instant::now()) + self.reuse_wait_max;
-        if self.has_idle() || self.wait_for_reuse(reuse_until).await {
+        let (burst_start, has_idle) = {
+            let mut idle = self.idle.lock();
+            (idle.burst.join(Instant::now()), idle.has_ready())
+        };
+        if has_idle || self.wait_for_reuse(burst_start + self.reuse_wait_max).await {
             return Ok(None);
         }
         self.dial_permit().await.map(Some)
@@ -139,7 +142,7 @@ impl Pool {
     /// every request pays for a handshake.
     async fn wait_for_reuse(&self, deadline: Instant) -> bool {
         let returned = async {
-            while !self.has_idle() {
+            while !self.idle.lock().has_ready() {
                 self.returned.notified().await;
             }
         };
@@ -225,10 +228,6 @@ impl Pool {
         self.idle.lock().take()
     }
 
-    fn has_idle(&self) -> bool {
-        self.idle.lock().connections.iter().rev().any(|idle| idle.connection.requests.is_ready())
-    }
-
     async fn connect(&self, permit: DialPermit, deadline: Instant) -> Result<PooledConnection, RequestError> {
         let limit = deadline.saturating_duration_since(Instant::now());
         let OpenConnection { stream, answer_text } = self.connector.connect(&self.origin, limit).await?;
@@ -249,6 +248,10 @@ impl Pool {
 }
 
 impl Idle {
+    fn has_ready(&self) -> bool {
+        self.connections.iter().rev().any(|idle| idle.connection.requests.is_ready())
+    }
+
     /// The most recently used connection that can take a request at once.
     fn take(&mut self) -> Option<PooledConnection> {
         for index in (0..self.connections.len()).rev() {

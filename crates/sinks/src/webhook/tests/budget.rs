@@ -94,9 +94,10 @@ async fn a_request_dials_in_spite_of_scarcity_when_the_busy_connection_hangs() {
     let (budget, _permits) = budget_beside(48).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let sink = sink_of(fixture::ACCOUNT, &budget, &format!("http://{}/", listener.local_addr().unwrap()));
+    let accept_two = async { (listener.accept().await.unwrap(), listener.accept().await.unwrap()) };
     tokio::select! {
-    outcome = attempt_one(&sink) => panic!("{outcome:?}"),
-    outcome = attempt_one(&sink) => panic!("{outcome:?}"),
-    _ = async { (listener.accept().await.unwrap(), listener.accept().await.unwrap()) } => {}
+        outcome = attempt_one(&sink) => panic!("{outcome:?}"),
+        outcome = attempt_one(&sink) => panic!("{outcome:?}"),
+        _ = accept_two => {}
     }
 }
