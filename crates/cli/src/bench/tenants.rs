@@ -1,6 +1,8 @@
 //! `fanfare bench tenants`: the cost of many accounts and many subscriptions.
 
 use std::{
+    collections::BTreeMap,
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
@@ -10,6 +12,7 @@ use std::{
 
 use clap::{Args, value_parser};
 use fanfare_client::{Client, EventBuilder};
+use fanfare_proto::v1::GetSubscriptionStatsRequest;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::StatusCode;
 use rand::RngExt;
@@ -32,6 +35,8 @@ const CALLS_MAX: usize = 16;
 const BATCH_EVENTS: u32 = 100;
 /// Wait for the next delivery before the others are called missing.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// Pause between two looks at the matches of a subscription.
+const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Args, Clone, Copy, Debug)]
 pub struct BenchTenantsArguments {
@@ -47,6 +52,9 @@ pub struct BenchTenantsArguments {
     /// Events of all accounts together
     #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u32).range(1..=20_000_000))]
     count: u32,
+    /// Let the sinks be down, and measure how fast events are matched instead of delivered
+    #[arg(long)]
+    sink_down: bool,
     /// Leave the accounts in place, to measure the node's memory and start
     #[arg(long)]
     keep: bool,
@@ -71,70 +79,138 @@ impl BodyHandler for FanOutLedger {
     }
 }
 
+struct DownSink;
+
+impl BodyHandler for DownSink {
+    fn take(&self, _: &[u8]) -> StatusCode {
+        StatusCode::SERVICE_UNAVAILABLE
+    }
+}
+
+/// A batch is of one account and one type; the accounts take turns, then the types.
+struct BenchBatch {
+    account: usize,
+    event_type: usize,
+    numbers: Range<u32>,
+}
+
+impl BenchTenantsArguments {
+    fn batches(self) -> impl Iterator<Item = BenchBatch> {
+        (0..self.count.div_ceil(BATCH_EVENTS)).map(move |batch| BenchBatch {
+            account: (batch % self.accounts) as usize,
+            event_type: (batch / self.accounts % self.types) as usize,
+            numbers: batch * BATCH_EVENTS..self.count.min((batch + 1) * BATCH_EVENTS),
+        })
+    }
+}
+
 pub(super) async fn run(arguments: BenchTenantsArguments, session: &Session) -> Result<(), Failure> {
     let figures = Fixture::around(session, async |fixture| measure(arguments, fixture).await).await?;
     session.output.fields(figures)
 }
 
 async fn measure(arguments: BenchTenantsArguments, fixture: &mut Fixture) -> Result<OutputFields, Failure> {
-    let BenchTenantsArguments { accounts, types, matching, count, keep } = arguments;
+    let BenchTenantsArguments { accounts, types, matching, count, sink_down, keep } = arguments;
     let deliveries = u64::from(count) * u64::from(matching);
     let (missing, watched) = watch::channel(deliveries);
     let arrivals = (0..count).map(|_| AtomicU32::new(0)).collect();
-    let receiver = Receiver::start(Arc::new(FanOutLedger { arrivals, matching, missing })).await?;
+    let receiver = match sink_down {
+        true => Receiver::start(Arc::new(DownSink)).await?,
+        false => Receiver::start(Arc::new(FanOutLedger { arrivals, matching, missing })).await?,
+    };
     let (run, url, mut tenants) = (rand::rng().random::<u32>(), receiver.url(), Vec::new());
     for number in 0..accounts {
         tenants.push(fixture.account(format!("bench-{run:08x}-{number}")).await?);
     }
     let began = Instant::now();
-    let subscribing = stream::iter(tenants.clone()).map(Ok);
-    subscribing.try_for_each_concurrent(CALLS_MAX, |tenant| subscribe(tenant, &url, arguments)).await?;
+    let subscribing = stream::iter(tenants.clone()).map(|tenant| subscribe(tenant, &url, arguments));
+    let subscriptions: Vec<_> = subscribing.buffered(CALLS_MAX).try_collect().await?;
     let changes = f64::from(accounts) * f64::from(1 + types * (1 + matching)) / began.elapsed().as_secs_f64();
 
     let began = Instant::now();
-    let batches = stream::iter(0..count.div_ceil(BATCH_EVENTS)).map(Ok);
-    batches.try_for_each_concurrent(CALLS_MAX, |batch| publish(&tenants, batch, arguments)).await?;
+    let batches = stream::iter(arguments.batches()).map(Ok);
+    batches.try_for_each_concurrent(CALLS_MAX, |batch| publish(&tenants[batch.account], batch)).await?;
     let published = f64::from(count) / began.elapsed().as_secs_f64();
-    all_arrive(watched).await?;
+    match sink_down {
+        true => all_match(&tenants, &subscriptions, arguments).await?,
+        false => all_arrive(watched).await?,
+    }
     let seconds = began.elapsed().as_secs_f64();
     receiver.stop().await;
     if keep {
         fixture.leave();
     }
-    Ok(OutputFields::new()
+    let figures = OutputFields::new()
         .with("bench", "tenants")
         .with("accounts", &accounts)
         .with("subscriptions", &(u64::from(accounts) * u64::from(types * matching)))
         .with("changesPerSecond", &rounded(changes))
-        .with("publishedPerSecond", &rounded(published))
-        .with("deliveredPerSecond", &rounded(deliveries as f64 / seconds))
-        .with("delivered", &deliveries)
-        .with("seconds", &rounded(seconds)))
+        .with("publishedPerSecond", &rounded(published));
+    let figures = match sink_down {
+        true => figures.with("matchedPerSecond", &rounded(f64::from(count) / seconds)),
+        false => figures
+            .with("deliveredPerSecond", &rounded(deliveries as f64 / seconds))
+            .with("delivered", &deliveries),
+    };
+    Ok(figures.with("seconds", &rounded(seconds)))
 }
 
-async fn subscribe(tenant: Client, url: &str, arguments: BenchTenantsArguments) -> Result<(), Failure> {
+/// Gives the id of one subscription of each type.
+async fn subscribe(
+    tenant: Client,
+    url: &str,
+    arguments: BenchTenantsArguments,
+) -> Result<Vec<String>, Failure> {
     let mut fixture = Fixture::new(tenant);
     let sink = fixture.sink(url, true).await?;
-    for number in 0..arguments.types {
+    let mut subscriptions = vec![String::new(); arguments.types as usize];
+    for (number, id) in subscriptions.iter_mut().enumerate() {
         fixture.event_type(&format!("bench.t{number}.made"), "").await?;
         for _ in 0..arguments.matching {
-            fixture.subscribe(&format!("bench.t{number}.*"), sink.clone()).await?;
+            *id = fixture.subscribe(&format!("bench.t{number}.*"), sink.clone()).await?;
+        }
+    }
+    Ok(subscriptions)
+}
+
+async fn publish(tenant: &Client, batch: BenchBatch) -> Result<(), Failure> {
+    let event_type = format!("bench.t{}.made", batch.event_type);
+    let data = payload::order(payload::SIZE_BYTES_MIN as usize, &mut rand::rng());
+    let event = EventBuilder::new(event_type).source(SOURCE).json(data).expect("the payload is JSON");
+    let numbers = batch.numbers.map(|number| number.to_string());
+    let events = numbers.map(|number| event.clone().partition_key(&number).id(number).build());
+    let results = tenant.publish_batch(events.collect()).await;
+    let stored = results.and_then(|results| results.into_iter().try_for_each(|result| result.map(drop)));
+    stored.map_err(|status| Failure::from_status("publish", &status))
+}
+
+/// Waits until a subscription of each type has counted its events. One entry of the log counts them for all of that type.
+async fn all_match(
+    tenants: &[Client],
+    subscriptions: &[Vec<String>],
+    arguments: BenchTenantsArguments,
+) -> Result<(), Failure> {
+    let mut due = BTreeMap::new();
+    for BenchBatch { account, event_type, numbers } in arguments.batches() {
+        *due.entry((account, event_type)).or_insert(0) += numbers.len() as u64;
+    }
+    for ((account, event_type), due) in due {
+        let (tenant, id) = (&tenants[account], &subscriptions[account][event_type]);
+        let (mut matched, mut grown) = (0, Instant::now());
+        loop {
+            let request = tenant.request(GetSubscriptionStatsRequest { id: id.clone() });
+            let answer = tenant.subscriptions().get_subscription_stats(request).await;
+            let stats = answer.map_err(|status| Failure::from_status("get subscription stats", &status))?;
+            match stats.into_inner().stats.unwrap_or_default().matched {
+                now if now >= due => break,
+                now if now > matched => (matched, grown) = (now, Instant::now()),
+                _ if grown.elapsed() < PATIENCE => {}
+                _ => return Err(stalled(format!("{id} matched {matched} of {due} events"))),
+            }
+            time::sleep(LOOK_INTERVAL).await;
         }
     }
     Ok(())
-}
-
-/// A batch is of one account and one type; the accounts take turns, then the types.
-async fn publish(tenants: &[Client], batch: u32, arguments: BenchTenantsArguments) -> Result<(), Failure> {
-    let event_type = format!("bench.t{}.made", batch / arguments.accounts % arguments.types);
-    let data = payload::order(payload::SIZE_BYTES_MIN as usize, &mut rand::rng());
-    let event = EventBuilder::new(event_type).source(SOURCE).json(data).expect("the payload is JSON");
-    let numbers =
-        (batch * BATCH_EVENTS..arguments.count).take(BATCH_EVENTS as usize).map(|number| number.to_string());
-    let events = numbers.map(|number| event.clone().partition_key(&number).id(number).build());
-    let results = tenants[batch as usize % tenants.len()].publish_batch(events.collect()).await;
-    let stored = results.and_then(|results| results.into_iter().try_for_each(|result| result.map(drop)));
-    stored.map_err(|status| Failure::from_status("publish", &status))
 }
 
 async fn all_arrive(mut missing: watch::Receiver<u64>) -> Result<(), Failure> {
@@ -144,8 +220,11 @@ async fn all_arrive(mut missing: watch::Receiver<u64>) -> Result<(), Failure> {
             return Ok(());
         }
         if !matches!(time::timeout(PATIENCE, missing.wait_for(|now| *now < before)).await, Ok(Ok(_))) {
-            let message = format!("{before} deliveries did not arrive");
-            return Err(Failure::new(Exit::Failed, message, "the node's log says more"));
+            return Err(stalled(format!("{before} deliveries did not arrive")));
         }
     }
+}
+
+fn stalled(message: String) -> Failure {
+    Failure::new(Exit::Failed, message, "the node's log says more")
 }
