@@ -155,6 +155,7 @@ impl PartitionLeader {
             let Match { subscription, reach, .. } = group[0];
             let memory = self.context.delivery.limits.memory.of(subscription.account);
             added += self.context.update(subscription, |machine, inputs, actions| {
+                let mut taken = 0;
                 for Match { event, pin, .. } in group {
                     let chosen = &chosen[*event];
                     let offset = chosen.event.offset;
@@ -162,10 +163,11 @@ impl PartitionLeader {
                         machine.on(SubscriptionEvent::MatchedBehind(offset), inputs, actions);
                         continue;
                     }
+                    taken += 1;
                     let schema = self.context.check_of(offset, (*pin).clone());
                     machine.on(chosen.matched(reach, schema, &memory, batch), inputs, actions);
                 }
-                machine.newly_matched_bytes(group.len())
+                machine.newly_matched_bytes(group.len(), taken)
             });
         }
         matches.clear();

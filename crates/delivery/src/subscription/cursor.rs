@@ -82,8 +82,9 @@ impl SubscriptionState {
         self.counters.newly_matched() > 0 && !self.position.needs_join()
     }
 
-    /// Upper bound of the bytes that `count` events, just matched, add to the next advance.
-    pub(crate) fn newly_matched_bytes(&self, count: usize) -> usize {
+    /// Upper bound of the bytes that `count` events, just matched, add to the next advance. The fan-out handed `taken` of
+    /// them over; the others stay in the log, and only raise a counter.
+    pub(crate) fn newly_matched_bytes(&self, count: usize, taken: usize) -> usize {
         if !self.has_unproposed_matches() {
             return 0;
         }
@@ -92,7 +93,7 @@ impl SubscriptionState {
         let fixed_bytes =
             if is_first { change_bytes(self.window.unsettled_count(), changed, released) } else { 0 };
         let may_be_parked = self.parked_keys.len() > 0;
-        fixed_bytes + count * if may_be_parked { PARKED_BYTES } else { OFFSET_BYTES }
+        fixed_bytes + taken * if may_be_parked { PARKED_BYTES } else { OFFSET_BYTES }
     }
 
     /// A change is in no advance yet.
