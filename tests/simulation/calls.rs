@@ -35,16 +35,18 @@ impl<'a> Call<'a> {
         Self { counts, producer, began: Instant::now() }
     }
 
-    pub(crate) fn answer(self, outcomes: &[Result<Committed, Refusal>]) {
-        let mut counts = self.counts.lock();
+    /// Gives the time that the call has waited.
+    pub(crate) fn answer(self, outcomes: &[Result<Committed, Refusal>]) -> Duration {
+        let (mut counts, waited) = (self.counts.lock(), self.began.elapsed());
         let refusals = || outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
         counts.certain += u64::from(refusals().all(is_certain));
         let is_full = |refusal: &Refusal| matches!(refusal, Refusal::Append(AppendError::DiskFull { .. }));
         counts.refused_for_full_disk += u64::from(refusals().any(is_full));
-        let is_late = self.began.elapsed() > Duration::from_millis(Timing::default().heartbeat_ms);
+        let is_late = waited > Duration::from_millis(Timing::default().heartbeat_ms);
         if is_late && outcomes.iter().any(Result::is_ok) {
             counts.late_ack = counts.late_ack.max(Some(self.began));
         }
+        waited
     }
 }
 

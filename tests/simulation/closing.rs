@@ -1,5 +1,7 @@
 //! The events that are published when nothing fails any more, until everything is settled.
 
+use tokio::time::Instant;
+
 use crate::{
     event::{CLOSING_KEY, EventName},
     node::SimulatedNode,
@@ -17,10 +19,11 @@ pub(crate) async fn publish(world: &World, node: &SimulatedNode, account: &Accou
     *number = name.number + 1;
     let event = name.encode();
     world.oracle.lock().sent(name);
+    let began = Instant::now();
     let outcomes = node.ingest.publish(account.tenant, std::iter::once(event.as_slice())).await;
     world.trace.add(format_args!("closing {name} {outcomes:?}"));
     let mut oracle = world.oracle.lock();
-    oracle.told(name, &outcomes[0]);
+    oracle.told(name, &outcomes[0], began.elapsed());
     if outcomes[0].is_err() {
         oracle.gave_up(name);
     }

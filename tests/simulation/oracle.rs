@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
+    time::Duration,
 };
 
 use fanfare_delivery::DeadLetter;
@@ -79,8 +80,8 @@ impl Oracle {
         self.refusals.send(name);
     }
 
-    /// A producer is told what has become of its event.
-    pub(crate) fn told(&mut self, name: EventName, outcome: &Result<Committed, Refusal>) {
+    /// A producer has `waited`, and is told what has become of its event.
+    pub(crate) fn told(&mut self, name: EventName, outcome: &Result<Committed, Refusal>, waited: Duration) {
         let committed = match outcome {
             Ok(committed) => committed,
             Err(refusal) => return self.refusals.refuse(name, refusal),
@@ -88,7 +89,7 @@ impl Oracle {
         self.acknowledged.insert(name);
         let place = (committed.partition, committed.offset.0);
         self.judge(|oracle| match committed.duplicate {
-            true => oracle.refusals.check_duplicate(name),
+            true => oracle.refusals.check_duplicate(name, waited),
             false => oracle.identities.acknowledge_as_new(name, place),
         });
         self.put(name, place);

@@ -133,10 +133,10 @@ impl Producer {
             drop(call);
             return std::future::pending().await;
         }
-        call.answer(&outcomes);
+        let waited = call.answer(&outcomes);
         for (name, outcome) in batch.iter().zip(&outcomes) {
             world.trace.add(format_args!("outcome {name} {outcome:?}"));
-            world.oracle.lock().told(*name, outcome);
+            world.oracle.lock().told(*name, outcome, waited);
             if outcome.is_ok() {
                 let mut producers = world.producers.lock();
                 producers[self.index as usize].pending.retain(|pending| pending != name);

@@ -1,12 +1,15 @@
 //! A refusal is certain: a call that was refused has stored nothing.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::ensure;
 use fanfare_ingest::Refusal;
 use fanfare_partition::AppendError;
 
 use crate::event::EventName;
+
+/// A node that has forwarded an event and got no answer sends it again within the same call, and no sooner than this.
+const RESENT_AFTER: Duration = Duration::from_millis(20);
 
 /// The calls of each event that may have stored it: those under way, acknowledged, given up, or of unknown outcome.
 #[derive(Default)]
@@ -30,9 +33,12 @@ impl Refusals {
         Ok(())
     }
 
-    /// A call was answered as a duplicate, so another one has stored the event.
-    pub(crate) fn check_duplicate(&self, name: EventName) -> anyhow::Result<()> {
-        ensure!(self.calls(name) > 1, "{name} is a duplicate, and each of its earlier calls was refused");
+    /// A call was answered as a duplicate after `waited`, so another call has stored the event, or the node sent it twice.
+    pub(crate) fn check_duplicate(&self, name: EventName, waited: Duration) -> anyhow::Result<()> {
+        ensure!(
+            self.calls(name) > 1 || waited >= RESENT_AFTER,
+            "{name} is a duplicate, and each of its earlier calls was refused"
+        );
         Ok(())
     }
 
@@ -58,10 +64,10 @@ mod tests {
         refusals.refuse(name, &Refusal::Overloaded);
         assert!(refusals.check_stored(name).is_err());
         refusals.send(name);
-        assert!(refusals.check_duplicate(name).is_err());
+        assert!(refusals.check_duplicate(name, Duration::ZERO).is_err());
         refusals.refuse(name, &Refusal::Append(AppendError::Unknown { partition: PartitionId::events(0) }));
         refusals.check_stored(name).unwrap();
         refusals.send(name);
-        refusals.check_duplicate(name).unwrap();
+        refusals.check_duplicate(name, Duration::ZERO).unwrap();
     }
 }
