@@ -76,6 +76,8 @@ impl Worker for Flusher {
         }
         match after {
             AfterRound::TakeMore => Next::Now,
+            // The marks of a failed store are never written, so their deadlines would stay due for ever.
+            AfterRound::Wait if self.store.fatal.get().is_some() => Next::Notified,
             AfterRound::Wait => match self.mark_write_deadline.or(self.mark_sync_deadline) {
                 Some(deadline) => Next::Within(deadline.saturating_sub(now)),
                 None => Next::Notified,
