@@ -83,8 +83,8 @@ impl AppendCompletion {
     pub(crate) fn complete(self, outcome: Result<Appended, AppendError>) {
         let Self { partition, is_unknown, order, outcome: answer } = self;
         let outcome = match outcome {
-            // Nobody has looked for it in the log since.
-            Err(error) if is_unknown && error.is_retryable() => Err(AppendError::Unknown { partition }),
+            // A replica that is stopped or damaged refuses without a look at the log.
+            Err(_) if is_unknown => Err(AppendError::Unknown { partition }),
             outcome => outcome,
         };
         if outcome.as_ref().is_err_and(AppendError::is_retryable)
@@ -96,5 +96,25 @@ impl AppendCompletion {
         drop(order);
         // A producer that dropped its PendingAppend needs no answer.
         drop(answer.send(outcome));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_refusal_follows_a_leader_that_may_have_committed() {
+        let partition = PartitionId::events(0);
+        for refusal in [
+            AppendError::NotLeader { partition, leader: None },
+            AppendError::Stopped { partition },
+            AppendError::Damaged { partition, offsets: Offset(0)..Offset(0) },
+        ] {
+            let (mut completion, pending) = PendingAppend::new(partition, None);
+            completion.mark_unknown();
+            completion.complete(Err(refusal.clone()));
+            assert!(matches!(pending.outcome(), Err(AppendError::Unknown { .. })), "{refusal}");
+        }
     }
 }
