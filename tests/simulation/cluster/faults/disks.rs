@@ -56,12 +56,18 @@ async fn restart(injector: &Injector<'_>, place: usize, end: End) -> anyhow::Res
     injector.start(&[member]).await
 }
 
+/// One slow disk holds no commit up, so mostly two are slow.
 pub(super) async fn slow_down(injector: &Injector<'_>) -> bool {
-    let (place, _) = injector.victim().await;
-    let (life, began) = (injector.life(place), Instant::now());
-    life.simulation.slow_down(Duration::from_millis(injector.cluster.world.dice.between(20, 400)));
+    let (first, _) = injector.victim().await;
+    let (cluster, began) = (injector.cluster, Instant::now());
+    let count = if cluster.world.dice.chance(70) { 2 } else { 1 };
+    let lives: Vec<_> =
+        (first..first + count).map(|place| injector.life(place % cluster.members.len())).collect();
+    for life in &lives {
+        life.simulation.slow_down(Duration::from_millis(cluster.world.dice.between(20, 400)));
+    }
     injector.pause(500, 4_000).await;
-    life.simulation.slow_down(Duration::ZERO);
+    lives.iter().for_each(|life| life.simulation.slow_down(Duration::ZERO));
     injector.has_late_ack_since(began)
 }
 
