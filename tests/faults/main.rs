@@ -11,6 +11,7 @@ mod disks;
 mod fault;
 mod power;
 mod processes;
+mod readers;
 mod record;
 mod revocation;
 
@@ -27,6 +28,7 @@ use fanfare_tests::{
 use crate::{
     cluster::Cluster,
     fault::{FAULTS, Fault},
+    readers::Readers,
     record::{Record, Round},
 };
 
@@ -86,6 +88,7 @@ fn chosen() -> anyhow::Result<Vec<&'static Fault>> {
 /// Lets a new cluster live through the faults, and judges what became of the events.
 async fn run(faults: &[&Fault], record: &Record) -> anyhow::Result<()> {
     let mut cluster = Cluster::start().await?;
+    let readers = Readers::start(&cluster.clients, &cluster.producers.newest());
     for fault in faults {
         let seen = cluster.suffer(fault).await.with_context(|| format!("fault {:?}", fault.name));
         record.add_fault(fault, &seen)?;
@@ -93,6 +96,7 @@ async fn run(faults: &[&Fault], record: &Record) -> anyhow::Result<()> {
     }
     let Cluster { clients, producers, receiver, subscription, .. } = cluster;
     let acknowledged = producers.finish().await?;
+    let reads = readers.finish().await;
     let delivered = check_delivered(&receiver, &acknowledged, DEADLINE).await;
     let (late, repeats) = find_late(&receiver);
     let mut misplaced = Vec::new();
@@ -105,7 +109,9 @@ async fn run(faults: &[&Fault], record: &Record) -> anyhow::Result<()> {
         is_delivered: delivered.is_ok(),
         late: late.len(),
         repeats,
+        reads: reads.as_ref().ok().copied(),
     })?;
+    reads?;
     ensure!(
         misplaced.is_empty(),
         "{} events are wrong in a log, the first: {}",

@@ -32,6 +32,8 @@ pub(crate) struct Round {
     /// Delivered after a later event of their key.
     pub(crate) late: usize,
     pub(crate) repeats: usize,
+    /// Reads of the newest event that found it; none if one did not.
+    pub(crate) reads: Option<usize>,
 }
 
 impl Record {
@@ -70,6 +72,8 @@ impl Record {
             "undeliveredRounds": usize::from(!round.is_delivered),
             "late": round.late,
             "repeats": round.repeats,
+            "reads": round.reads,
+            "misreadRounds": usize::from(round.reads.is_none()),
         }))
     }
 
@@ -116,13 +120,16 @@ impl Record {
             report,
             "{} clusters, {} events acknowledged, {soon} of them within 5 s of a fault\n\
              {} not stored once where they were acknowledged, {} delivered after a later one of their key, {} \
-             clusters without all deliveries, {} events delivered again",
+             clusters without all deliveries, {} events delivered again\n\
+             {} reads found the newest event, {} clusters with a read that did not",
             rounds.len(),
             sum("acknowledged"),
             sum("misplaced"),
             sum("late"),
             sum("undeliveredRounds"),
             sum("repeats"),
+            sum("reads"),
+            sum("misreadRounds"),
         )?;
         File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("faults.txt"))?
             .write_all(report.as_bytes())?;

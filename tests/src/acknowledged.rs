@@ -30,9 +30,13 @@ const SOON: Duration = Duration::from_secs(5);
 /// Pause after a refusal.
 const RETRY: Duration = Duration::from_millis(5);
 
+/// Id and position of the event that was acknowledged last.
+pub type Newest = Option<(String, Position)>;
+
 /// Producers of numbered events, each with keys of its own. A key has one event at a time, sent until it is acknowledged.
 pub struct Producers {
     acknowledged: Arc<Mutex<BTreeMap<String, Position>>>,
+    newest: watch::Sender<Newest>,
     flow: Arc<Mutex<Flow>>,
     failures: Arc<AtomicUsize>,
     stop: Arc<AtomicBool>,
@@ -86,8 +90,9 @@ impl Producers {
         let clients = watch::Sender::new(clients);
         let (acknowledged, stop) = (Arc::default(), Arc::default());
         let flow = Arc::new(Mutex::new(Flow::begin()));
-        let failures = Arc::default();
-        let mut producers = Self { acknowledged, flow, failures, stop, clients, tasks: JoinSet::new() };
+        let (newest, failures) = (watch::Sender::default(), Arc::default());
+        let mut producers =
+            Self { acknowledged, newest, flow, failures, stop, clients, tasks: JoinSet::new() };
         for index in 0..count {
             let producer = Producer {
                 index,
@@ -96,6 +101,7 @@ impl Producers {
                 rest,
                 clients: producers.clients.subscribe(),
                 acknowledged: producers.acknowledged.clone(),
+                newest: producers.newest.clone(),
                 flow: producers.flow.clone(),
                 failures: producers.failures.clone(),
                 stop: producers.stop.clone(),
@@ -108,6 +114,12 @@ impl Producers {
     /// Has the producers go on with these.
     pub fn use_clients(&self, clients: Vec<Client>) {
         self.clients.send_replace(clients);
+    }
+
+    /// Closed when the producers have finished.
+    #[must_use]
+    pub fn newest(&self) -> watch::Receiver<Newest> {
+        self.newest.subscribe()
     }
 
     /// Waits until so many events are acknowledged in all.
@@ -181,6 +193,7 @@ struct Producer {
     rest: Duration,
     clients: watch::Receiver<Vec<Client>>,
     acknowledged: Arc<Mutex<BTreeMap<String, Position>>>,
+    newest: watch::Sender<Newest>,
     flow: Arc<Mutex<Flow>>,
     failures: Arc<AtomicUsize>,
     stop: Arc<AtomicBool>,
@@ -227,6 +240,7 @@ impl Producer {
         let mut refused = Vec::new();
         for (event, position) in events.into_iter().zip(positions) {
             if let Some(position) = position {
+                self.newest.send_replace(Some((event.id.clone(), position)));
                 self.acknowledged.lock().insert(event.id, position);
                 self.flow.lock().add();
             } else {

@@ -12,10 +12,10 @@ use fanfare_proto::{
     v1::{
         ClusterNode, CreateEventTypeRequest, CreateSinkRequest, CreateSubscriptionRequest,
         DeleteSubscriptionRequest, DrainNodeRequest, EventType, GetClusterRequest, GetClusterResponse,
-        GetSubscriptionStatsRequest, ListDeadLettersRequest, PauseSubscriptionRequest, PublishResponse,
-        ReadEventsRequest, ReplaceNodeRequest, ResumeSubscriptionRequest, Selector, Sink, StartPosition,
-        StoredEvent, Subscription, SubscriptionStats, TransferLeadershipRequest, UndrainNodeRequest,
-        WebhookSink, sink::Kind, start_position::Start,
+        GetSubscriptionStatsRequest, ListDeadLettersRequest, PauseSubscriptionRequest, Position, Positions,
+        PublishResponse, ReadEventsRequest, ReplaceNodeRequest, ResumeSubscriptionRequest, Selector, Sink,
+        StartPosition, StoredEvent, Subscription, SubscriptionStats, TransferLeadershipRequest,
+        UndrainNodeRequest, WebhookSink, sink::Kind, start_position::Start,
     },
 };
 use tonic::Status;
@@ -213,8 +213,21 @@ impl Client {
     /// # Errors
     /// As the service answers.
     pub async fn read_all(&self) -> Result<Vec<StoredEvent>, Status> {
-        let start = Some(StartPosition { start: Some(Start::Earliest(())) });
-        let request = ReadEventsRequest { start, ..ReadEventsRequest::default() };
+        self.read(Start::Earliest(()), 0).await
+    }
+
+    /// The event at `position`, if the log has one there.
+    ///
+    /// # Errors
+    /// As the service answers.
+    pub async fn read_at(&self, position: Position) -> Result<Option<StoredEvent>, Status> {
+        Ok(self.read(Start::Positions(Positions { positions: vec![position] }), 1).await?.pop())
+    }
+
+    /// A `limit` of 0 is none.
+    async fn read(&self, start: Start, limit: u64) -> Result<Vec<StoredEvent>, Status> {
+        let start = Some(StartPosition { start: Some(start) });
+        let request = ReadEventsRequest { start, limit, ..ReadEventsRequest::default() };
         let mut stream = self.0.read_events(request).await?;
         let mut events = Vec::new();
         while let Some(response) = stream.message().await? {

@@ -1,0 +1,56 @@
+//! A reader at each node follows the end of the log while faults come: a node shows an acknowledged event, or says that it
+//! cannot answer.
+
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use fanfare_tests::{acknowledged::Newest, client::Client};
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{MissedTickBehavior, interval, timeout},
+};
+use tonic::Code;
+
+const INTERVAL: Duration = Duration::from_millis(100);
+/// A reader gives up a node that hangs after this.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// They end with the producers.
+pub(crate) struct Readers(JoinSet<anyhow::Result<usize>>);
+
+impl Readers {
+    pub(crate) fn start(clients: &[Client], newest: &watch::Receiver<Newest>) -> Self {
+        Self(clients.iter().map(|client| follow(client.clone(), newest.clone())).collect())
+    }
+
+    /// The number of reads that found their event. Fails if one did not, or if a node never answered.
+    pub(crate) async fn finish(self) -> anyhow::Result<usize> {
+        self.0.join_all().await.into_iter().sum()
+    }
+}
+
+async fn follow(client: Client, mut newest: watch::Receiver<Newest>) -> anyhow::Result<usize> {
+    let (mut found, mut pace) = (0, interval(INTERVAL));
+    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while newest.changed().await.is_ok() {
+        let Some((id, position)) = newest.borrow_and_update().clone() else { continue };
+        match timeout(PATIENCE, client.read_at(position)).await {
+            Ok(Ok(stored)) => {
+                let is_there = stored.as_ref().is_some_and(|stored| {
+                    stored.position == Some(position)
+                        && stored.event.as_ref().is_some_and(|event| event.id == id)
+                });
+                ensure!(is_there, "{id} was acknowledged at {position:?}, and a node shows {stored:?}");
+                found += 1;
+            }
+            Ok(Err(status)) if status.code() == Code::OutOfRange => {
+                bail!("{id} was acknowledged at {position:?}, and a node lacks it: {status}")
+            }
+            Ok(Err(_)) | Err(_) => {}
+        }
+        pace.tick().await;
+    }
+    ensure!(found > 0, "a node answered no read");
+    Ok(found)
+}
