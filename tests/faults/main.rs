@@ -17,7 +17,7 @@ mod revocation;
 
 use std::{env, time::Duration};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use fanfare_tests::{
     acknowledged::{check_delivered, check_settled, find_late, find_misplaced},
     dice::Dice,
@@ -41,6 +41,8 @@ const FAULTS_OF_A_ROUND: usize = 25;
 const WINDOW: usize = 256;
 /// A rolling restart moves the leadership so often.
 const FAIL_OVERS_OF_A_FAULT: usize = 3;
+/// A fault that hits nothing so often in a row proves nothing.
+const TRIES_MAX: usize = 3;
 const DEADLINE: Duration = Duration::from_secs(120);
 
 #[test]
@@ -90,9 +92,7 @@ async fn run(faults: &[&Fault], record: &Record) -> anyhow::Result<()> {
     let mut cluster = Cluster::start().await?;
     let readers = Readers::start(&cluster.clients, &cluster.producers.newest());
     for fault in faults {
-        let seen = cluster.suffer(fault).await.with_context(|| format!("fault {:?}", fault.name));
-        record.add_fault(fault, &seen)?;
-        seen?;
+        bite(&mut cluster, fault, record).await?;
     }
     let Cluster { clients, producers, receiver, subscription, .. } = cluster;
     let acknowledged = producers.finish().await?;
@@ -126,4 +126,16 @@ async fn run(faults: &[&Fault], record: &Record) -> anyhow::Result<()> {
         check_settled(client, &subscription, DEADLINE).await?;
     }
     Ok(())
+}
+
+/// Injects the fault until it has bitten.
+async fn bite(cluster: &mut Cluster, fault: &Fault, record: &Record) -> anyhow::Result<()> {
+    for _ in 0..TRIES_MAX {
+        let seen = cluster.suffer(fault).await.with_context(|| format!("fault {:?}", fault.name));
+        record.add_fault(fault, &seen)?;
+        if seen?.has_bitten {
+            return Ok(());
+        }
+    }
+    bail!("fault {:?} did not bite in {TRIES_MAX} tries", fault.name)
 }
