@@ -3,8 +3,12 @@
 use std::{fs, time::Duration};
 
 use anyhow::{Context, ensure};
+use fanfare_proto::v1::{NodeState, ReplicaState};
 use fanfare_testkit::eventually;
-use fanfare_tests::segments::{damage_after, segments_with};
+use fanfare_tests::{
+    client::Client,
+    segments::{damage_after, segments_with},
+};
 
 use crate::cluster::Cluster;
 
@@ -35,21 +39,57 @@ pub(crate) async fn flip(cluster: &mut Cluster, target: usize) -> anyhow::Result
 
 /// The disk is replaced by an empty one, and a new node takes the lost one's place.
 pub(crate) async fn wipe(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
+    let lost = lose_disk(cluster, target).await?;
     let other = &cluster.clients[(target + 1) % cluster.clients.len()];
-    let address = cluster.machines[target].peer_address();
-    let status = other.cluster().await?;
-    let lost = status.nodes.iter().find(|node| node.address == address).context("the node")?.id;
+    // The empty node waits for its place.
+    let ((), new) = tokio::try_join!(cluster.machines[target].node.restart(), replace(other, lost))?;
+    Ok(new != lost)
+}
+
+/// As [`wipe`], and the leader is killed and started again while it fills the new node: no majority is left meanwhile. It has
+/// bitten if the new node lacked a copy then.
+pub(crate) async fn wipe_and_kill_leader(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
+    let leader = cluster.heal().await?;
+    let lost = lose_disk(cluster, target).await?;
+    let third = (0..).find(|place| ![target, leader].contains(place)).expect("three machines");
+    let other = &cluster.clients[third];
+    let [empty, leader] = cluster.machines.get_disjoint_mut([target, leader])?;
+    let interrupted = async {
+        let new = replace(other, lost).await?;
+        let lacks_copy = eventually("the new node's first answer", DEADLINE, async || {
+            let status = other.cluster().await?;
+            ensure!(
+                status.nodes.iter().any(|node| node.id == new && node.state() == NodeState::Up),
+                "{status:?}"
+            );
+            let mut replicas = status.partitions.iter().flat_map(|partition| &partition.replicas);
+            Ok(replicas.any(|replica| replica.node_id == new && replica.state() != ReplicaState::Voter))
+        })
+        .await?;
+        leader.node.kill()?;
+        leader.node.restart().await?;
+        Ok(lacks_copy)
+    };
+    let ((), lacks_copy) = tokio::try_join!(empty.node.restart(), interrupted)?;
+    Ok(lacks_copy)
+}
+
+/// Kills the node, and gives its machine an empty disk. The id of the lost node.
+async fn lose_disk(cluster: &mut Cluster, target: usize) -> anyhow::Result<u64> {
     let machine = &mut cluster.machines[target];
+    let status = cluster.clients[target].cluster().await?;
+    let lost =
+        status.nodes.iter().find(|node| node.address == machine.peer_address()).context("the node")?.id;
     machine.node.kill()?;
     machine.volume.unmount().await?;
     machine.volume.replace()?;
-    // The empty node waits for its place.
-    let (started, new) = tokio::join!(machine.node.restart(), async {
-        eventually("a new node in place of the lost one", DEADLINE, async || {
-            other.replace_node(lost).await.map_err(anyhow::Error::from)
-        })
-        .await
-    });
-    started?;
-    Ok(new?.id != lost)
+    Ok(lost)
+}
+
+/// The id of the node that is expected in the place of `lost`.
+async fn replace(client: &Client, lost: u64) -> anyhow::Result<u64> {
+    eventually("a new node in place of the lost one", DEADLINE, async || {
+        Ok(client.replace_node(lost).await?.id)
+    })
+    .await
 }

@@ -32,6 +32,7 @@ enum Act {
     SlowDisk,
     Flip,
     Wipe,
+    WipeAndKillLeader,
     Revoke,
 }
 
@@ -88,6 +89,7 @@ pub(crate) const FAULTS: &[Fault] = &[
     fault("disk of a follower slow", Target::Follower, Act::SlowDisk, NONE),
     fault("flipped bit of a follower", Target::Follower, Act::Flip, NONE),
     fault("wiped disk of a follower", Target::Follower, Act::Wipe, NONE),
+    fault("leader restarts during a replacement", Target::Follower, Act::WipeAndKillLeader, 5000),
     fault("key revoked behind a chain cut", Target::Follower, Act::Revoke, 5000),
 ];
 
@@ -110,6 +112,7 @@ impl Fault {
             Act::Flip => data::flip(cluster, target).await,
             Act::Revoke => revocation::revoke_behind_cut(cluster).await,
             Act::Wipe => data::wipe(cluster, target).await,
+            Act::WipeAndKillLeader => data::wipe_and_kill_leader(cluster, target).await,
         }
     }
 }

@@ -143,7 +143,8 @@ pub(super) async fn stay_away(injector: &Injector<'_>) -> anyhow::Result<bool> {
     Ok(cluster.world.trace.snapshots() > before)
 }
 
-/// A machine is lost with its disk, and an empty one takes its place, as `fanfare cluster replace` does it.
+/// A machine is lost with its disk, and an empty one takes its place, as `fanfare cluster replace` does it. Often a
+/// second node fails before the new one is filled.
 pub(super) async fn replace(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let cluster = injector.cluster;
     let (place, _) = injector.victim().await;
@@ -165,6 +166,11 @@ pub(super) async fn replace(injector: &Injector<'_>) -> anyhow::Result<bool> {
     };
     lost.replace(expected.0);
     injector.start(&[lost]).await?;
+    if cluster.world.dice.chance(50) {
+        // No majority is left meanwhile, unless the new node votes already.
+        injector.pause(0, 600).await;
+        crash(injector, place + 2, 1, End::PowerLoss).await?;
+    }
     injector.mended("a lost node is not replaced").await?;
     Ok(true)
 }
