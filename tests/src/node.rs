@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use fanfare_testkit::eventually;
 use tempfile::TempDir;
 use tokio::{
@@ -150,11 +150,20 @@ impl Node {
     pub async fn restart(&mut self) -> anyhow::Result<()> {
         let mut process = self.command.spawn()?;
         let log = process.stderr.take().context("stderr is piped")?;
-        let (found, ready) = oneshot::channel();
+        let (found, mut ready) = oneshot::channel();
         tokio::task::spawn_blocking(move || follow(log, found));
         let running = self.running.insert(Running { process, addresses: Addresses::default() });
-        running.addresses =
-            timeout(START_DEADLINE, ready).await.context("the node was not ready in time")???;
+        running.addresses = match timeout(START_DEADLINE, &mut ready).await {
+            Ok(addresses) => addresses??,
+            Err(_) => {
+                // The end of the process brings its log.
+                running.process.kill()?;
+                return ready
+                    .await?
+                    .and(Err(anyhow!("it was killed")))
+                    .context("the node was not ready in time");
+            }
+        };
         Ok(())
     }
 
