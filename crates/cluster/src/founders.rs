@@ -4,6 +4,8 @@ use fanfare_log::Identity;
 use fanfare_model::ReplicaId;
 use fanfare_raft::Member;
 
+const FOUNDERS: usize = 3;
+
 /// The first nodes of a cluster, by the addresses of their peer ports. Their numbers are their places in the order of the
 /// addresses, from 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +31,7 @@ impl Founders {
     pub fn new(own: &str, addresses: &[String]) -> Result<Self, FoundersError> {
         let mut addresses = addresses.to_vec();
         addresses.sort_unstable();
-        if addresses.len() != 3 {
+        if addresses.len() != FOUNDERS {
             return Err(FoundersError::Count { count: addresses.len() });
         }
         if let Some([twice, _]) = addresses.array_windows().find(|[one, next]| one == next) {
@@ -42,6 +44,12 @@ impl Founders {
     #[must_use]
     pub fn number(&self) -> Option<u64> {
         (1..).zip(&self.addresses).find_map(|(number, address)| (*address == self.own).then_some(number))
+    }
+
+    /// False of a number that was given to a node in a lost one's place.
+    #[must_use]
+    pub fn is_founder(node: u64) -> bool {
+        node <= FOUNDERS as u64
     }
 
     /// The address of this node.

@@ -153,10 +153,9 @@ pub(crate) fn check_alone(store: &Store) -> anyhow::Result<()> {
 
 fn standing_of(store: &Store, founders: &Founders) -> anyhow::Result<FounderStanding> {
     let own = store.identity();
-    // Any other number was given to a node that took a lost one's place, whatever the address.
-    let is_founder = founders.members().iter().any(|founder| founder.node == own.node);
+    // A node in a lost one's place may have any address.
     ensure!(
-        founders.number() == Some(own.node) || !is_founder,
+        founders.number() == Some(own.node) || !Founders::is_founder(own.node),
         "the data directory is that of node {}, and by cluster.initial_peers {} is not its address: give the list and the \
          address as they were",
         own.node,

@@ -153,6 +153,10 @@ async fn three_nodes_found_a_cluster_over_sockets_and_another_list_is_refused() 
     assert_eq!(numbers, [1, 2, 3]);
 
     // The first node's directory was lost, and an operator has told the second one to expect another in its place.
+    // Both others have taken the places of lost founders themselves.
+    for (transport, node) in transports[1..].iter().zip([15, 16]) {
+        transport.stand_as(FounderStanding::Founded(Identity { node, ..founded[0] }));
+    }
     let asks = founding(&addresses[0], &addresses);
     let broker = Broker {
         id: BrokerId(17),

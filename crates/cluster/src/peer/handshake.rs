@@ -118,7 +118,10 @@ impl Handshake {
         let standing = *self.standing.read();
         let own = self.founders.as_ref().map(|founders| (founders.number(), founders.text()));
         let checked = match (standing, own) {
-            (FounderStanding::Founded(own), _) if own.node != to => Err(wrong_address(own.node, to)),
+            // A node in a lost founder's place answers for that one, or the last founder could never be replaced.
+            (FounderStanding::Founded(own), _) if own.node != to && Founders::is_founder(own.node) => {
+                Err(wrong_address(own.node, to))
+            }
             (FounderStanding::Founded(_), _) | (_, None) => Ok(()),
             (_, Some((_, list))) if list != theirs => Err(HandshakeError::Refused(format!(
                 "it lists {list} as the first nodes, and the other {theirs}: give all of them one list"
