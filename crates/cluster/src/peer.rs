@@ -104,7 +104,12 @@ impl TcpTransport {
     #[must_use]
     pub fn peers(&self) -> BTreeMap<u64, bool> {
         let peers = self.peers.lock();
-        peers.iter().filter_map(|(node, peer)| Some((*node, peer.upgrade()?.is_reachable()))).collect()
+        let members = peers.iter().filter(|(node, _)| !self.is_replaced(**node));
+        members.filter_map(|(node, peer)| Some((*node, peer.upgrade()?.is_reachable()))).collect()
+    }
+
+    fn is_replaced(&self, node: u64) -> bool {
+        self.handshake.roster.read().is_replaced(node)
     }
 
     /// Asks node `number` how far it belongs to a cluster.

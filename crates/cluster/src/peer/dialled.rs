@@ -1,4 +1,5 @@
-//! The connection to one peer: dialled by this node, and again after each break, for as long as somebody speaks to it.
+//! The connection to one peer: dialled by this node, and again after each break, for as long as somebody speaks to it
+//! and no other node has taken its place.
 
 use std::{
     collections::BTreeMap,
@@ -128,7 +129,8 @@ async fn room_of(bytes: &Arc<Semaphore>, body: &Payload) -> OwnedSemaphorePermit
 impl Dialler {
     async fn run(self) {
         let mut retry = RETRY_MIN;
-        loop {
+        // A group may hold on to its former leader for as long as it speaks to no other replica.
+        while !self.transport.is_replaced(self.node) {
             match self.connect().await {
                 Ok(sockets) => {
                     retry = RETRY_MIN;
@@ -146,6 +148,8 @@ impl Dialler {
             sleep(retry).await;
             retry = (2 * retry).min(RETRY_MAX);
         }
+        self.link.unreachable.lock().replace("another node has taken its place".to_owned());
+        self.link.breaks.send_modify(|breaks| *breaks += 1);
     }
 
     /// Tells the peer the time, and hears that of the peer, once in a while.

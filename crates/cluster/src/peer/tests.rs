@@ -3,9 +3,10 @@
 use std::{fs, path::Path, time::Duration};
 
 use bytes::Bytes;
+use fanfare_catalog::ClusterView;
 use fanfare_environment::Environment;
 use fanfare_log::{MemoryFileSystem, Payload, Store, StoreOptions};
-use fanfare_model::{AccountId, EventIdHash, KeyHash, PartitionId, ReplicaId};
+use fanfare_model::{AccountId, BrokerId, EventIdHash, KeyHash, PartitionId, ReplicaId};
 use fanfare_partition::{
     Budgets, MemoryLimits, Partition, PartitionOptions, PartitionReplica, RecordBatch, RecordBatchBuilder,
     Role,
@@ -226,6 +227,19 @@ async fn a_peer_that_is_not_there_is_told_at_once_and_again_after_each_try() {
         Message { group: GroupId::Catalog, from, to, kind: MessageKind::Request, correlation: 1, body };
     let refused = connection.send(TrafficClass::Control, message).await;
     assert!(matches!(refused, Err(PeerError::Unreachable { .. })), "{refused:?}");
+}
+
+#[tokio::test]
+async fn a_node_that_was_replaced_is_dialled_no_more() {
+    let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
+    let transport = transport(1, 1);
+    let _held = transport.connect(2, &address);
+    assert!(transport.peers().contains_key(&2));
+    let cluster = ClusterView { replaced: [BrokerId(2)].into(), ..ClusterView::default() };
+    *transport.handshake.roster.write() = Roster::of(&cluster);
+    transport.tasks.close();
+    timeout(DEADLINE, transport.tasks.wait()).await.expect("the dialler ends");
+    assert!(transport.peers().is_empty());
 }
 
 /// A transport with a certificate of `authority` for the address that all nodes of a test have.
