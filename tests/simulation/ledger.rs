@@ -62,8 +62,6 @@ pub(crate) struct EventDeliveries {
     pub(crate) fate: Fate,
     /// Final refusals of requests with this event alone.
     pub(crate) rejections: u32,
-    /// The tenure of the newest request.
-    pub(crate) requested_in: Option<Tenure>,
     /// The tenure in which the node heard that the event is taken, if no request came since.
     pub(crate) heard_in: Option<Tenure>,
     /// The event's dead letter may have been redriven: all requests from then on are of a redrive.
@@ -75,9 +73,7 @@ pub(crate) struct EventDeliveries {
 pub(crate) enum Fate {
     #[default]
     Open,
-    Taken {
-        tenure: Tenure,
-    },
+    Taken,
     /// A later event of the key came before this one was taken: it must be a dead letter by then.
     Passed,
 }
@@ -97,7 +93,7 @@ pub(crate) struct Arrival {
 
 impl EventDeliveries {
     pub(crate) fn is_taken(self) -> bool {
-        matches!(self.fate, Fate::Taken { .. })
+        self.fate == Fate::Taken
     }
 }
 
@@ -122,9 +118,7 @@ impl Ledger {
             match answer {
                 Answer::Took { heard } => {
                     event.heard_in = heard.then_some(tenure);
-                    if !event.is_taken() {
-                        event.fate = Fate::Taken { tenure };
-                    }
+                    event.fate = Fate::Taken;
                     if heard {
                         key.newest = key.newest.max(Some((tenure, name.number)));
                     }
@@ -172,7 +166,7 @@ impl KeyDeliveries {
     fn arrive(&mut self, route: Route, name: EventName, events: &[EventName], tenure: Tenure) -> Arrival {
         let (earlier, rest) = self.events.split_at_mut(name.number as usize);
         let before = rest[0];
-        (rest[0].requested_in, rest[0].heard_in) = (Some(tenure), None);
+        rest[0].heard_in = None;
         let first_of_key = events.iter().find(|other| other.key == name.key).unwrap_or(&name).number;
         let newest = if before.is_redriven {
             self.newest_redriven.replace((tenure, name.number))

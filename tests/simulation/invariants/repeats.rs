@@ -1,15 +1,16 @@
-//! A leader never repeats an event that it knows to be taken, and its successor repeats one window at most.
+//! A leader never repeats an event that it knows to be taken, and leaves its successors one window at most to repeat.
 
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
 
 use crate::{
-    ledger::{Arrival, Fate, Tenure},
+    ledger::{Arrival, Tenure},
     node::WINDOW_EVENTS,
 };
 
-/// Events that came again after an earlier leader had delivered them, by path of the subscription and tenure.
+/// Events that came again, by path of the subscription and by the tenure that had delivered them. An event whose answer was
+/// lost is not among them: it comes again without a crash, too.
 #[derive(Default)]
 pub(crate) struct Repeats(BTreeMap<(&'static str, Tenure), usize>);
 
@@ -25,9 +26,8 @@ impl Repeats {
             before.heard_in != Some(tenure),
             "{path} got {name} again, which it had taken, without a crash"
         );
-        let is_inherited = matches!(before.fate, Fate::Taken { tenure: of } if of < tenure);
-        if is_inherited && !before.is_redriven && before.requested_in != Some(tenure) {
-            let count = self.0.entry((path, tenure)).or_default();
+        if let Some(earlier) = before.heard_in.filter(|_| !before.is_redriven) {
+            let count = self.0.entry((path, earlier)).or_default();
             *count += 1;
             ensure!(*count <= WINDOW_EVENTS, "{path} got {count} events again after a crash");
         }
@@ -53,7 +53,7 @@ mod tests {
     };
 
     #[test]
-    fn each_new_leader_may_repeat_a_window_and_no_more() {
+    fn each_leader_may_leave_a_window_to_repeat_and_no_more() {
         let (mut ledger, mut repeats, route) = (Ledger::default(), Repeats::default(), ROUTES[0]);
         let mut deliver = |tenure, count| {
             (0..).take(count).try_for_each(|number| {
@@ -66,6 +66,7 @@ mod tests {
         deliver(1, 2 * WINDOW_EVENTS).unwrap();
         assert!(deliver(1, 1).is_err(), "the same leader");
         deliver(2, WINDOW_EVENTS).unwrap();
-        assert!(deliver(3, WINDOW_EVENTS + 1).is_err());
+        deliver(3, WINDOW_EVENTS).unwrap();
+        assert!(deliver(4, WINDOW_EVENTS + 1).is_err(), "one more that the first leader had delivered");
     }
 }
