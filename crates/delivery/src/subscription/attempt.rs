@@ -23,12 +23,18 @@ struct BatchRoom {
 impl SubscriptionState {
     /// An attempt is worth a permit of the sink. If only the rate forbids, a tick follows when the rate allows one.
     pub(crate) fn wants_attempt(&self, inputs: &Inputs<'_>, actions: &mut Actions) -> bool {
-        let is_wanted = self.mode == Mode::Active && !self.ready.is_empty();
+        let is_wanted = self.mode == Mode::Active && !self.ready.is_empty() && self.sendable() > 0;
         let allowed = self.allowed(inputs);
         if is_wanted {
             actions.wake_at_ms = allowed.until_ms().into_iter().chain(actions.wake_at_ms).min();
         }
         is_wanted && !matches!(allowed, Allowed::Nothing { .. })
+    }
+
+    /// Events that may go out before a crash would repeat more than a window. The room in the window does not tell: the batch of
+    /// a parked key has events that are not in it.
+    fn sendable(&self) -> usize {
+        self.options.window_events.saturating_sub(self.busy() + self.window.settled_unreplicated())
     }
 
     /// A probe waits until the window is read again: parked keys, which are read sooner, would be probed for ever.
@@ -56,7 +62,7 @@ impl SubscriptionState {
         if allowed == Allowed::OneProbe {
             self.choose_probe(inputs);
         }
-        let items = self.choose(events_max, abilities);
+        let items = self.choose(events_max.min(self.sendable()), abilities);
         settle_sent_if_planted(self, &items, inputs.now_ms);
         if !items.is_empty() {
             let probe = inputs.breaker.start_attempt(inputs.now_ms);
@@ -155,23 +161,25 @@ impl SubscriptionState {
 
     /// Lets the events of a parked key that are in memory join the batch of the first one.
     fn add_parked_followers(
-        &self,
+        &mut self,
         key: KeyHash,
         abilities: Abilities,
         room: &mut BatchRoom,
         items: &mut Vec<AttemptItem>,
     ) {
         let Some(parked) = self.parked_keys.get(key) else { return };
+        let before = items.len();
         for event in parked.buffer.iter().skip(1) {
             let is_checked = !matches!(event.schema, SchemaCheck::Unchecked(_));
             let joins = is_checked && event.bytes.len() <= room.bytes && refusal(event, abilities).is_none();
             if room.events == 0 || !joins {
-                return;
+                break;
             }
             room.events -= 1;
             room.bytes -= event.bytes.len();
             items.push(AttemptItem { event: event.clone(), parked: true });
         }
+        self.parked_keys.update(key, |parked| parked.followers = items.len() - before);
     }
 
     /// The outcome has to be about this event and no other.
@@ -203,7 +211,7 @@ impl SubscriptionState {
                 false
             }
             Candidate::Parked(key) => {
-                self.parked_keys.update(key, |parked| parked.phase = Phase::Busy)?;
+                self.parked_keys.update(key, |parked| (parked.phase, parked.followers) = (Phase::Busy, 0))?;
                 true
             }
         };

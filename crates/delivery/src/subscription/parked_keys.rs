@@ -131,12 +131,12 @@ impl ParkedKeys {
         self.keys.len()
     }
 
-    /// Keys whose first event is in flight.
+    /// Events in flight.
     pub(super) fn busy(&self) -> usize {
         self.index.totals.busy
     }
 
-    /// Keys whose first event is in flight, or about to be: each takes the room of an event of the window.
+    /// Events that are in flight, or about to be: each takes the room of an event of the window.
     pub(super) fn queued_or_busy(&self) -> usize {
         self.index.totals.queued + self.index.totals.busy
     }

@@ -20,6 +20,7 @@ pub(super) struct KeyIndex {
 pub(super) struct Totals {
     pub(super) scanning: usize,
     pub(super) queued: usize,
+    /// Events, where the others count keys.
     pub(super) busy: usize,
     /// Waiting and given up.
     pub(super) given_up: usize,
@@ -35,6 +36,7 @@ pub(super) struct Standing {
     pub(super) pending: u64,
     retry_at_ms: u64,
     phase: Phase,
+    followers: usize,
     buffered_bytes: Option<usize>,
     is_given_up: bool,
 }
@@ -70,6 +72,7 @@ impl Standing {
             pending: parked.pending,
             retry_at_ms: parked.retry_at_ms,
             phase: parked.phase,
+            followers: parked.followers,
             buffered_bytes: (!parked.buffer.is_empty()).then_some(bytes),
             is_given_up: parked.given_up.is_some(),
         }
@@ -82,7 +85,7 @@ impl Totals {
         Self {
             scanning: usize::from(phase == Phase::Scanning),
             queued: usize::from(phase == Phase::Queued),
-            busy: usize::from(phase == Phase::Busy),
+            busy: if phase == Phase::Busy { 1 + standing.followers } else { 0 },
             given_up: usize::from(phase == Phase::Waiting && standing.is_given_up),
             pending: standing.pending,
             buffered_bytes: standing.buffered_bytes.unwrap_or(0),

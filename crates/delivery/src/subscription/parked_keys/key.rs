@@ -15,6 +15,8 @@ pub(in crate::subscription) struct ParkedKeyState {
     /// Matching events from `from` on.
     pub(in crate::subscription) pending: u64,
     pub(in crate::subscription) phase: Phase,
+    /// Events of the buffer that are in flight behind the first one; only while the key is busy.
+    pub(in crate::subscription) followers: usize,
     pub(in crate::subscription) failures: KeyFailures,
     /// Set when the event at `from` is given up and its dead letter could not be written yet.
     pub(in crate::subscription) given_up: Option<GivenUp>,
@@ -67,6 +69,7 @@ impl ParkedKeyState {
             retry_at_ms: 0,
             pending,
             phase: Phase::Waiting,
+            followers: 0,
             failures: KeyFailures::default(),
             given_up: None,
             buffer: VecDeque::new(),

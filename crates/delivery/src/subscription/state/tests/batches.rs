@@ -215,3 +215,29 @@ fn failed_atomic_batch_parks_no_key_before_each_event_was_tried_alone() {
     assert_eq!(offsets(&world.attempt(abilities)), [0]);
     assert_eq!(offsets(&world.attempt(abilities)), [1]);
 }
+
+#[test]
+fn batches_of_a_parked_key_leave_a_crash_no_more_than_a_window_to_repeat() {
+    let atomic = Abilities { batch_events_max: WINDOW - 1, ..SINGLE };
+    let mut world = World::new([vec![1; 3 * WINDOW], vec![2, 3, 4]].concat(), 0);
+    world.fan_out(1);
+    let first = world.attempt(atomic);
+    finish(&mut world, first, [retry()], true);
+    world.fan_out(3 * WINDOW as u64 + 2);
+    let mut batch_events_max = 0;
+    // No advance is replicated meanwhile.
+    for _ in 0..3 * WINDOW {
+        world.now_ms += 100;
+        world.begin_actions();
+        end_reads(&mut world);
+        world.begin_actions();
+        let items = world.attempt(if world.delivered.is_empty() { SINGLE } else { atomic });
+        batch_events_max = batch_events_max.max(items.iter().filter(|item| item.parked).count());
+        if !items.is_empty() {
+            finish(&mut world, items, std::iter::repeat(Answer::OK), true);
+        }
+    }
+    assert!(batch_events_max > 1, "the parked key went out in a batch");
+    assert_eq!(world.repeated_by_a_crash(), WINDOW);
+    check_all_settled(world);
+}
