@@ -11,7 +11,7 @@ const AWAY: Duration = Duration::from_secs(2);
 /// One machine. It has bitten if an unsynced write is gone.
 pub(crate) async fn lose(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
     let machine = &mut cluster.machines[target];
-    Volume::cut_power(&[&machine.volume])?;
+    Volume::cut_power(&[(machine.node.pid()?, &machine.volume)])?;
     machine.node.kill()?;
     machine.volume.unmount().await?;
     cluster.go_on(AWAY).await?;
@@ -24,8 +24,8 @@ pub(crate) async fn lose(cluster: &mut Cluster, target: usize) -> anyhow::Result
 
 /// All machines at once. It has bitten if each has lost an unsynced write.
 pub(crate) async fn lose_all(cluster: &mut Cluster) -> anyhow::Result<bool> {
-    let volumes: Vec<_> = cluster.machines.iter().map(|machine| &machine.volume).collect();
-    Volume::cut_power(&volumes)?;
+    let processes = cluster.machines.iter().map(|machine| Ok((machine.node.pid()?, &machine.volume)));
+    Volume::cut_power(&processes.collect::<anyhow::Result<Vec<_>>>()?)?;
     let mut has_lost = true;
     for machine in &mut cluster.machines {
         machine.node.kill()?;

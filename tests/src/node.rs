@@ -254,13 +254,18 @@ impl Node {
         Ok(())
     }
 
+    /// # Errors
+    /// If the node is not running.
+    pub fn pid(&self) -> anyhow::Result<u32> {
+        Ok(self.running.as_ref().context("the node is not running")?.process.id())
+    }
+
     /// Sends a signal by its name, such as `TERM`.
     ///
     /// # Errors
     /// If the node is not running.
     pub fn signal(&self, name: &str) -> anyhow::Result<()> {
-        let running = self.running.as_ref().context("the node is not running")?;
-        let process = running.process.id().to_string();
+        let process = self.pid()?.to_string();
         let sent = Command::new("kill").args(["-s", name, &process]).status()?;
         anyhow::ensure!(sent.success(), "kill -s {name} {process}: {sent}");
         Ok(())

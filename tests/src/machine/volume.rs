@@ -96,17 +96,18 @@ impl Volume {
         self.format()
     }
 
-    /// From now on nothing is written to any of them, and what was not synced is gone at the next mount.
+    /// Kills the process on each volume. From then on nothing is written to any of them, and what was not synced is gone at the
+    /// next mount.
     ///
     /// # Errors
     /// If a file system cannot do that.
-    pub fn cut_power(volumes: &[&Self]) -> anyhow::Result<()> {
-        let mut arguments = vec!["-c", SHUTDOWN];
-        for volume in volumes {
+    pub fn cut_power(processes: &[(u32, &Self)]) -> anyhow::Result<()> {
+        let mut arguments = vec!["-c".to_owned(), SHUTDOWN.to_owned()];
+        for (process, volume) in processes {
             fs::write(volume.mount_point.join(UNSYNCED), UNSYNCED.repeat(1000))?;
-            arguments.push(volume.text());
+            arguments.extend([process.to_string(), volume.text().to_owned()]);
         }
-        run("python3", &arguments).map(drop)
+        run("python3", &Vec::from_iter(arguments.iter().map(String::as_str))).map(drop)
     }
 
     /// True if the write that [`Self::cut_power`] had not synced is gone.
