@@ -38,7 +38,8 @@ pub(crate) struct PeerCalls {
 impl PeerCalls {
     /// See [`Group::ensure_linearizable`](crate::Group::ensure_linearizable).
     pub(crate) async fn ensure_linearizable(&self) -> Result<(), PeerError> {
-        if self.leadership.is_valid() || planted(Bug::ReadUnconfirmed) {
+        // A valid lease is not enough: the proposers of a run are answered before the machine has published it.
+        if self.leadership.read_index().is_some() || planted(Bug::ReadUnconfirmed) {
             return Ok(());
         }
         let Role::Follower { leader } = *self.leadership.role.borrow() else {

@@ -37,7 +37,7 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    /// The last entry that this replica has applied; none if another may lead.
+    /// The last entry that this replica has applied and published; none if another may lead. Waits for the run under way.
     pub(crate) fn read_index(&self) -> Option<u64> {
         // The lease is asked last: while it is valid, nobody else has acknowledged anything.
         let applied = self.applier.progress.lock().applied?;

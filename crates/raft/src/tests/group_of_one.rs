@@ -1,7 +1,7 @@
 //! The group whose only voter is this node.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use fanfare_log::memory::Failure;
 use fanfare_log::{DiskFileSystem, MemoryFileSystem};
@@ -38,6 +38,22 @@ async fn what_is_acknowledged_is_there_after_a_restart() {
     let term = node.leading().await;
     assert_eq!(node.group.read(|ledger| (ledger.seen.clone(), ledger.sum)), before);
     assert_eq!(node.apply(term, add(1, b"f")).await.base_offset, 5);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+async fn a_read_after_an_acknowledgement_waits_until_the_entry_is_published() {
+    let (node, term) = started(Files::in_memory()).await;
+    let published = node.group.read(|ledger| ledger.applied.subscribe());
+    // The machine cannot publish while this is held.
+    let held = published.borrow();
+    let index = node.apply(term, add(1, b"a")).await.position.index;
+    let (group, runtime) = (node.group.clone(), tokio::runtime::Handle::current());
+    let mut read = tokio::task::spawn_blocking(move || runtime.block_on(group.ensure_linearizable()));
+    assert!(timeout(Duration::from_millis(50), &mut read).await.is_err(), "it would see {:?}", *held);
+    drop(held);
+    read.await.unwrap().unwrap();
+    assert_eq!(published.borrow().index, index);
     node.stop().await;
 }
 
