@@ -39,9 +39,8 @@ pub(crate) struct Leadership {
 impl Leadership {
     /// The last entry that this replica has applied and published; none if another may lead. Waits for the run under way.
     pub(crate) fn read_index(&self) -> Option<u64> {
-        // The lease is asked last: while it is valid, nobody else has acknowledged anything.
-        let applied = self.applier.progress.lock().applied?;
-        self.is_valid().then_some(applied.index)
+        // The lease first: an index from before this replica's leadership may lack what its predecessor acknowledged.
+        self.is_valid().then(|| self.applier.progress.lock().applied)?.map(|applied| applied.index)
     }
 
     pub(crate) fn is_valid(&self) -> bool {
