@@ -142,7 +142,8 @@ impl Oracle {
         for event in events {
             let place = (partition, event.offset);
             self.judge(|_| {
-                offsets::check_retained(place, log_start).and(durability::check_bytes(event, place))
+                offsets::check_retained(place, log_start)?;
+                durability::check_bytes(event, place)
             });
             self.put(event.name, place);
         }
