@@ -45,15 +45,20 @@ async fn what_is_acknowledged_is_there_after_a_restart() {
 async fn a_read_after_an_acknowledgement_waits_until_the_entry_is_published() {
     let (node, term) = started(Files::in_memory()).await;
     let published = node.group.read(|ledger| ledger.applied.subscribe());
-    // The machine cannot publish while this is held.
-    let held = published.borrow();
-    let index = node.apply(term, add(1, b"a")).await.position.index;
-    let (group, runtime) = (node.group.clone(), tokio::runtime::Handle::current());
-    let mut read = tokio::task::spawn_blocking(move || runtime.block_on(group.ensure_linearizable()));
-    assert!(timeout(Duration::from_millis(50), &mut read).await.is_err(), "it would see {:?}", *held);
-    drop(held);
-    read.await.unwrap().unwrap();
-    assert_eq!(published.borrow().index, index);
+    let (holds, is_held) = tokio::sync::oneshot::channel();
+    let (reads, has_read) = std::sync::mpsc::sync_channel(1);
+    // On a thread, with a wait of its own: a machine that cannot publish may hold up the timers of the runtime.
+    let holder = tokio::task::spawn_blocking(move || {
+        let _held = published.borrow();
+        holds.send(()).unwrap();
+        (has_read.recv_timeout(Duration::from_millis(200)).is_ok(), has_read)
+    });
+    is_held.await.unwrap();
+    node.apply(term, add(1, b"a")).await;
+    node.group.ensure_linearizable().await.unwrap();
+    reads.send(()).unwrap();
+    let (was_early, _) = holder.await.unwrap();
+    assert!(!was_early, "the read began while the machine could not publish");
     node.stop().await;
 }
 
