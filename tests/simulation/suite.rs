@@ -44,7 +44,7 @@ const CAUGHT_BY_CLUSTER: &[Caught] = &[
     (Bug::ConflictKept, 0, "a log has no gaps"),
     (Bug::AckOfUnstored, 0, "follower log reversion is not allowed"),
     (Bug::ActsBeforeOwnEntry, 1, "is not written yet"),
-    (Bug::VoteDuringLease, 5, "at the same time"),
+    (Bug::VoteDuringLease, 11, "at the same time"),
     (Bug::LeaseIgnored, 1, "from node 2 while node 1 leads"),
     (Bug::ReadUnconfirmed, 0, "lacks the event type"),
     (Bug::ReadBeforeApplied, 0, "lacks the event type"),
