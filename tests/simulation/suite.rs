@@ -43,7 +43,7 @@ const CAUGHT_BY_CLUSTER: &[Caught] = &[
     (Bug::VoteForgotten, 0, "must GE last_leader_log_ids"),
     (Bug::ConflictKept, 0, "a log has no gaps"),
     (Bug::AckOfUnstored, 0, "follower log reversion is not allowed"),
-    (Bug::ActsBeforeOwnEntry, 1, "is not written yet"),
+    (Bug::ActsBeforeOwnEntry, 1, "the cursor of /all goes back"),
     (Bug::VoteDuringLease, 11, "at the same time"),
     (Bug::LeaseIgnored, 1, "from node 2 while node 1 leads"),
     (Bug::ReadUnconfirmed, 0, "lacks the event type"),
