@@ -10,7 +10,7 @@ use fanfare_proto::{
         cloud_event::{CloudEventAttributeValue, Data, cloud_event_attribute_value::Attr},
     },
     v1::{
-        ClusterNode, CreateEventTypeRequest, CreateSinkRequest, CreateSubscriptionRequest,
+        ClusterNode, CreateEventTypeRequest, CreateSinkRequest, CreateSubscriptionRequest, DeadLetterView,
         DeleteSubscriptionRequest, DrainNodeRequest, EventType, GetClusterRequest, GetClusterResponse,
         GetSubscriptionStatsRequest, ListDeadLettersRequest, PauseSubscriptionRequest, Position, Positions,
         PublishResponse, ReadEventsRequest, ReplaceNodeRequest, ResumeSubscriptionRequest, Selector, Sink,
@@ -150,6 +150,7 @@ impl Client {
         loop {
             let request = ListDeadLettersRequest {
                 subscription_id: subscription.into(),
+                view: DeadLetterView::Full.into(),
                 page_token,
                 ..ListDeadLettersRequest::default()
             };
