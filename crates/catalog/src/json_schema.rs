@@ -23,13 +23,13 @@ use serde_json::Value;
 
 pub use self::compatibility::{Compatibility, IncompatibleVersions, RefusingVersion};
 use self::{
-    cost::CostBound,
+    cost::{CostBound, Unresolved},
     tree::{Borrowed, ParseError, Tree},
 };
 
 /// Largest document that is compiled at all; a node may set a lower limit for what it registers.
 pub const DOCUMENT_BYTES_MAX: usize = 1 << 20;
-/// Deepest nesting of arrays and objects in an event's data.
+/// Deepest nesting of arrays and objects in an event's data; less with a schema that has a long chain of references for each level.
 pub const DATA_DEPTH_MAX: usize = 64;
 /// Violations of one event that are reported.
 pub const VIOLATIONS_MAX: usize = 8;
@@ -42,6 +42,7 @@ pub const STEPS_MAX: u64 = 10_000_000;
 const VIOLATIONS_BYTES_MAX: u64 = 64 << 20;
 /// Compiled size of one regular expression, and of the cache it matches with.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
+const TWILIO_DIALECT: &str = "https://events-schemas.twilio.com/vocabulary/twilio";
 const DATASCHEMA_PREFIX: &str = "urn:fanfare:schema:";
 
 /// The `dataschema` of events of this schema version.
@@ -99,8 +100,8 @@ pub enum DataProblem {
     Missing,
     #[error("the data is not JSON: {message}")]
     NotJson { message: String },
-    #[error("the data is nested deeper than {DATA_DEPTH_MAX} levels")]
-    TooDeep,
+    #[error("the data is nested deeper than {levels} levels")]
+    TooDeep { levels: usize },
     /// Receivers differ in which of the values they read, and only one would have been validated.
     #[error("the data has the member {name:?} twice in one object: give it one value")]
     MemberTwice { name: String },
@@ -133,11 +134,16 @@ pub fn compile(document: &str) -> Result<CompiledSchema, SchemaProblem> {
     if document.len() > DOCUMENT_BYTES_MAX {
         return Err(SchemaProblem::TooLarge { size_bytes: document.len(), limit_bytes: DOCUMENT_BYTES_MAX });
     }
-    let schema = serde_json::from_str::<Value>(document)
-        .map_err(|error| SchemaProblem::NotJson { message: one_line(&error) })?;
+    let schema = parse(document).map_err(|error| SchemaProblem::NotJson { message: one_line(&error) })?;
     // Before it is compiled: that may take for ever, too.
     let cost =
         CostBound::of(&schema).map_err(|excess| SchemaProblem::TooCostly { why: excess.to_string() })?;
+    if let Some(Unresolved { reference, is_inside }) = &cost.unresolved {
+        return Err(match is_inside {
+            true => SchemaProblem::DanglingReference { message: format!("{reference:?} is not found") },
+            false => SchemaProblem::RemoteReference { uri: reference.clone() },
+        });
+    }
     let patterns = PatternOptions::regex().size_limit(PATTERN_BYTES_MAX).dfa_size_limit(PATTERN_BYTES_MAX);
     let validator = jsonschema::options_for::<Borrowed>()
         .with_retriever(NothingOutside)
@@ -145,13 +151,17 @@ pub fn compile(document: &str) -> Result<CompiledSchema, SchemaProblem> {
         .should_validate_formats(true)
         .build(&schema)
         .map_err(|error| schema_problem(&error))?;
-    if let Some(reference) = &cost.unresolved {
-        let why =
-            format!("{reference:?} is not found; refer to it by its JSON pointer, such as #/$defs/NAME");
-        return Err(SchemaProblem::TooCostly { why });
-    }
     let has_branches = has_branches(&schema);
     Ok(CompiledSchema { validator, cost, has_branches })
+}
+
+/// Twilio's documents name a dialect of their own, which is draft 7 with annotations.
+fn parse(document: &str) -> serde_json::Result<Value> {
+    let mut schema: Value = serde_json::from_str(document)?;
+    if let Some(dialect) = schema.get_mut("$schema").filter(|dialect| **dialect == TWILIO_DIALECT) {
+        *dialect = "http://json-schema.org/draft-07/schema#".into();
+    }
+    Ok(schema)
 }
 
 impl CompiledSchema {
@@ -168,9 +178,10 @@ impl CompiledSchema {
                 return Err(DataProblem::NotJson { message: "it is a protobuf message".to_owned() });
             }
         };
-        let value = Tree::parse(json, DATA_DEPTH_MAX).map_err(|error| match error {
+        let levels = self.cost.data_depth_max;
+        let value = Tree::parse(json, levels).map_err(|error| match error {
             ParseError::NotJson(error) => DataProblem::NotJson { message: one_line(&error) },
-            ParseError::TooDeep => DataProblem::TooDeep,
+            ParseError::TooDeep => DataProblem::TooDeep { levels },
             ParseError::MemberTwice(name) => DataProblem::MemberTwice { name: one_line(&name) },
         })?;
         let steps = self.steps(&value, json.len());
@@ -275,7 +286,7 @@ impl SchemaCache {
     /// The cached validator, or a new one, which takes as long as [`compile`].
     ///
     /// # Errors
-    /// As [`compile`]. Registered documents were compiled once before, so they do not fail.
+    /// As [`compile`]. A registered document fails only if an earlier program had wider limits.
     pub fn compiled(&self, document: &Arc<str>) -> Result<Arc<CompiledSchema>, SchemaProblem> {
         if let Some(compiled) = self.cached(document) {
             return Ok(compiled);

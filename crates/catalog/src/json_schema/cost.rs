@@ -14,6 +14,9 @@
 //! where of the subschemas for children one of `properties`, `additionalProperties` or `items` counts, the costliest, and
 //! every `patternProperties`, `contains`, `propertyNames` and `unevaluated*`. So a document of `n` subschemas takes
 //! `n * DATA_DEPTH_MAX` additions, whatever its references multiply.
+//!
+//! The validator recurses for each subschema, and a stack that overflows ends the process. So the longest chain of subschemas is
+//! bounded in the same way, with the maximum in the place of the sum.
 
 mod graph;
 mod pattern;
@@ -35,6 +38,10 @@ pub(super) const FLAT_STEPS_MAX: u64 = 400_000;
 pub(super) const NESTED_STEPS_MAX: u64 = 1_000_000;
 /// Levels of ordinary data.
 pub(super) const NESTED_LEVELS: usize = 4;
+/// Subschemas that are applied within each other: a small part of a thread's stack.
+pub(super) const CHAIN_MAX: u32 = 512;
+/// The same for data of [`NESTED_LEVELS`] levels. Compiling follows such chains, too, and takes more of the stack for each link.
+pub(super) const NESTED_CHAIN_MAX: u32 = 128;
 /// Bytes of text that count like a value.
 const UNIT_BYTES: u64 = 16;
 /// Widths for which the bound of a document with `unevaluated*` is computed: powers of this.
@@ -54,6 +61,9 @@ pub(super) enum Excess {
     Nested {
         steps: u64,
     },
+    Chain {
+        subschemas: u32,
+    },
     /// A value would be validated by the subschema at `pointer` again and again.
     Endless {
         pointer: String,
@@ -63,7 +73,9 @@ pub(super) enum Excess {
 impl fmt::Display for Excess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Subschemas => write!(f, "there are more than {SUBSCHEMAS_MAX} subschemas"),
+            Self::Subschemas => {
+                write!(f, "there are more than {SUBSCHEMAS_MAX} subschemas, or many with one name")
+            }
             Self::Compiled { subschemas } => write!(
                 f,
                 "unevaluatedProperties or unevaluatedItems make {subschemas} subschemas of those in place, and \
@@ -77,6 +89,10 @@ impl fmt::Display for Excess {
                 f,
                 "a value among {NESTED_LEVELS} levels may take {steps} steps, and {NESTED_STEPS_MAX} are allowed; use fewer \
                  alternatives that apply to the same member"
+            ),
+            Self::Chain { subschemas } => write!(
+                f,
+                "{subschemas} subschemas apply within each other, and {NESTED_CHAIN_MAX} are allowed; use shorter chains of references"
             ),
             Self::Endless { pointer } => {
                 write!(
@@ -93,10 +109,19 @@ impl fmt::Display for Excess {
 pub(super) struct CostBound {
     /// By width of data.
     tables: Vec<StepTable>,
-    /// A reference that is not known to lead anywhere.
-    pub(super) unresolved: Option<String>,
+    pub(super) unresolved: Option<Unresolved>,
+    /// Deepest nesting of data whose validation keeps within [`CHAIN_MAX`].
+    pub(super) data_depth_max: usize,
     /// Memory of the compiled document, about.
     pub(super) memory_bytes: u64,
+}
+
+/// A reference that is not known to lead anywhere. The bounds do not hold, if the validator finds its target.
+#[derive(Debug)]
+pub(super) struct Unresolved {
+    pub(super) reference: String,
+    /// It names a resource of the document.
+    pub(super) is_inside: bool,
 }
 
 /// Bounds for data of a width.
@@ -140,7 +165,7 @@ impl CostBound {
     /// If compiling the document or validating ordinary data may take too long.
     pub(super) fn of(schema: &Value) -> Result<Self, Excess> {
         let mut graph = Graph::new(schema);
-        graph.build(schema)?;
+        graph.build()?;
         let order = graph.in_place_order()?;
         let compiled = graph.compiled(&order);
         if compiled > COMPILED_MAX {
@@ -157,7 +182,17 @@ impl CostBound {
         if nested > NESTED_STEPS_MAX {
             return Err(Excess::Nested { steps: nested });
         }
-        Ok(Self { tables, memory_bytes: graph.memory_bytes(compiled), unresolved: graph.unresolved })
+        let (chains, longest) = graph.chains(&order);
+        if longest > NESTED_CHAIN_MAX {
+            return Err(Excess::Chain { subschemas: longest });
+        }
+        let data_depth_max = chains.partition_point(|chain| *chain <= CHAIN_MAX) - 1;
+        Ok(Self {
+            tables,
+            data_depth_max,
+            memory_bytes: graph.memory_bytes(compiled),
+            unresolved: graph.unresolved,
+        })
     }
 
     /// Most steps that data of so many bytes can take. Needs no look at the data, and is far above the truth.

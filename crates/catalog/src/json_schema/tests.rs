@@ -1,3 +1,5 @@
+use serde_json::json;
+
 use super::*;
 
 const ORDER: &str = r##"{
@@ -49,8 +51,72 @@ fn data_that_is_not_json_or_too_deep_is_told_apart() {
     assert!(matches!(schema.validate(Data::Text("{\"a\":1} x")), Err(DataProblem::NotJson { .. })));
     let nested = |levels: usize| "[".repeat(levels) + &"]".repeat(levels);
     assert_eq!(schema.validate(Data::Text(&nested(DATA_DEPTH_MAX))), Ok(()));
-    assert_eq!(schema.validate(Data::Text(&nested(DATA_DEPTH_MAX + 1))), Err(DataProblem::TooDeep));
+    assert_eq!(
+        schema.validate(Data::Text(&nested(DATA_DEPTH_MAX + 1))),
+        Err(DataProblem::TooDeep { levels: DATA_DEPTH_MAX })
+    );
     assert!(schema.validate(Data::Text(&nested(100_000))).is_err());
+}
+
+/// Definitions `d0` and on, each of which is `link` of a reference to the next, and then `last`.
+fn chain(links: usize, link: impl Fn(Value) -> Value, last: Value) -> Value {
+    let next = |number: usize| link(json!({ "$ref": format!("#/$defs/d{}", number + 1) }));
+    let definitions = (0..links).map(next).chain([last]).zip(0..);
+    let definitions = definitions.map(|(definition, number)| (format!("d{number}"), definition));
+    json!({ "$ref": "#/$defs/d0", "$defs": serde_json::Map::from_iter(definitions) })
+}
+
+#[test]
+fn no_chain_of_references_overflows_the_stack() {
+    let or_null = |next| json!({ "anyOf": [next, { "type": "null" }] });
+    let nested = |levels: usize| "[".repeat(levels) + "1" + &"]".repeat(levels);
+    let again = |back: Value| json!({ "type": "array", "items": back });
+    let mut in_a_resource =
+        chain(10, or_null, json!({ "id": "decoy", "type": "array", "items": { "$ref": "#" } }));
+    in_a_resource["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
+    let inner = json!({ "$id": "inner", "$recursiveAnchor": true, "type": "array", "items": { "$recursiveRef": "#" } });
+    let mut dynamic = chain(10, or_null, inner);
+    dynamic["$schema"] = "https://json-schema.org/draft/2019-09/schema".into();
+    dynamic["$recursiveAnchor"] = true.into();
+    for document in [chain(10, or_null, again(json!({ "$ref": "#" }))), in_a_resource, dynamic] {
+        let schema = compile(&document.to_string()).unwrap();
+        let Err(DataProblem::TooDeep { levels }) = schema.validate(Data::Text(&nested(60))) else {
+            panic!("60 levels are validated by {document}");
+        };
+        assert!((16..32).contains(&levels), "{levels}");
+        assert!(
+            schema
+                .validate(Data::Text(&nested(levels)))
+                .is_err_and(|why| !matches!(why, DataProblem::TooDeep { .. }))
+        );
+    }
+    let evaluating = |links| {
+        let mut document = chain(links, or_null, json!({ "type": "object" }));
+        document["unevaluatedProperties"] = false.into();
+        compile(&document.to_string())
+    };
+    assert!(matches!(evaluating(2_000), Err(SchemaProblem::TooCostly { .. })));
+    assert!(evaluating(62).unwrap().validate(Data::Text(r#"{"a": 1}"#)).is_err());
+    for back in ["json-schema.org/../#/$defs/d0", "/#/$defs/d0", "json-schema:///#/$defs/d0"] {
+        let mut document = chain(2_000, or_null, json!({}));
+        document["$ref"] = back.into();
+        assert!(matches!(compile(&document.to_string()), Err(SchemaProblem::TooCostly { .. })), "{back}");
+    }
+    let same_name = json!({ "anyOf": vec![json!({ "$ref": "#a" }); 1_000], "examples": vec![json!({ "id": "#a" }); 1_000] });
+    assert!(matches!(compile(&same_name.to_string()), Err(SchemaProblem::TooCostly { .. })));
+    let members = chain(9_000, |next| json!({ "properties": { "a": next } }), json!({}));
+    compile(&members.to_string()).unwrap().validate(Data::Text(r#"{"a": {"a": 1}}"#)).unwrap();
+}
+
+#[test]
+fn documents_in_the_dialect_of_twilio_are_draft_7() {
+    let document = json!({ "$schema": TWILIO_DIALECT, "properties": { "to": { "type": "string", "identityType": "phone" } } });
+    let schema = compile(&document.to_string()).unwrap();
+    assert!(
+        schema.validate(Data::Text(r#"{"to": "+1"}"#)).is_ok()
+            && schema.validate(Data::Text(r#"{"to": 1}"#)).is_err()
+    );
+    Compatibility::Full.check(&document.to_string(), &document.to_string()).unwrap();
 }
 
 #[test]

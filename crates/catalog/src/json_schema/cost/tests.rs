@@ -119,12 +119,13 @@ fn references_are_found_by_pointer_identifier_and_anchor() {
             },
         });
         let bound = CostBound::of(&schema).unwrap();
-        (bound.of_data(&size(&json!(1))), bound.unresolved)
+        (bound.of_data(&size(&json!(1))), bound.unresolved.map(|unresolved| unresolved.reference))
     };
     for reference in [
         "#/$defs/with~1slash%20and%20space",
         "#here",
         "money",
+        "./x/../%6Doney",
         "https://acme.example/schemas/money",
         "https://acme.example/schemas/order#/$defs/named",
     ] {
