@@ -6,6 +6,7 @@ mod crash;
 mod damage;
 mod descriptors;
 mod full_disk;
+mod hostile_schemas;
 mod metrics;
 mod real_input;
 mod start;

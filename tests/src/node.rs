@@ -177,7 +177,10 @@ impl Node {
     }
 
     /// Runs a client's command with the first account's key, and gives one field of its answer.
-    fn ask(&self, command: &[&str], field: &str) -> anyhow::Result<String> {
+    ///
+    /// # Errors
+    /// If the program or the node refuses.
+    pub fn ask(&self, command: &[&str], field: &str) -> anyhow::Result<String> {
         let (address, key) = (self.address().context("the node is not running")?, self.key()?);
         let output = Command::new(program()?)
             .args(command)

@@ -6,6 +6,7 @@
 mod compatibility;
 mod cost;
 mod tree;
+mod written;
 
 use std::{
     collections::HashMap,

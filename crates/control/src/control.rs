@@ -2,9 +2,14 @@
 
 use std::{fmt::Display, str::FromStr, sync::Arc};
 
-use fanfare_catalog::{AccountView, Catalog, ChangeError, RequestId, Tenant};
+use fanfare_catalog::{
+    AccountView, Catalog, ChangeError, RequestId, Tenant,
+    json_schema::{Compatibility, IncompatibleVersions},
+};
 use fanfare_delivery::Delivery;
 use fanfare_environment::Environment;
+use fanfare_fairness::FairLimiter;
+use fanfare_model::AccountId;
 use fanfare_sinks::Factory;
 
 use crate::{
@@ -13,6 +18,12 @@ use crate::{
     etag::Resource,
 };
 
+/// Comparisons of schema versions at once; an account has one.
+const COMPARISONS_MAX: usize = 2;
+
+/// Does what [`Compatibility::check`] does. Blocking.
+pub type CompatibilityCheck = fn(Compatibility, &str, &str) -> Result<(), IncompatibleVersions>;
+
 /// Controls the catalog and what follows it. Cheap to clone.
 #[derive(Clone)]
 pub struct Control {
@@ -20,12 +31,21 @@ pub struct Control {
     pub(crate) delivery: Delivery,
     pub(crate) sinks: Factory,
     pub(crate) environment: Environment,
+    pub(crate) compatibility_check: CompatibilityCheck,
+    pub(crate) comparisons: FairLimiter<AccountId>,
 }
 
 impl Control {
     #[must_use]
     pub fn new(catalog: Catalog, delivery: Delivery, sinks: Factory, environment: Environment) -> Self {
-        Self { catalog, delivery, sinks, environment }
+        let comparisons = FairLimiter::new(COMPARISONS_MAX, 1);
+        Self { catalog, delivery, sinks, environment, compatibility_check: Compatibility::check, comparisons }
+    }
+
+    /// The same, with another way to compare versions of schemas than in this process.
+    #[must_use]
+    pub fn comparing_by(self, compatibility_check: CompatibilityCheck) -> Self {
+        Self { compatibility_check, ..self }
     }
 
     /// The keys of every account.

@@ -45,7 +45,7 @@ pub use self::{
     activity::{ActivityList, RouteFilter},
     api_keys::{ApiKeyControl, ApiKeySettings, CreatedApiKey},
     authenticator::Authenticator,
-    control::Control,
+    control::{CompatibilityCheck, Control},
     dead_letters::{DeadLetterFilterSettings, DeadLetterSettings},
     deliveries::DeliveryControl,
     error::{ControlError, FieldViolation, Unreadable},

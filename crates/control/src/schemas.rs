@@ -15,6 +15,9 @@ use crate::{
     list::{ListRequest, Listed},
 };
 
+/// Subscriptions that an answer names.
+const TOUCHED_MAX: usize = 10_000;
+
 /// A schema to make, with the document of its first version.
 #[derive(Clone, Debug)]
 pub struct NewSchema {
@@ -54,7 +57,7 @@ impl Control {
         loop {
             let stored = changeable(self, tenant, id)?;
             if !self.catalog.is_repeat() {
-                self.check_compatibility(&stored, document).await?;
+                self.check_compatibility(tenant, &stored, document).await?;
             }
             // Refused if another version came in between, which this one was not compared with.
             let catalog = self.catalog.expecting(tenant, rounds.expected(&*stored)?);
@@ -149,12 +152,20 @@ impl Control {
         Ok(self.catalog_at(tenant, etag, &*stored)?.delete_schema(tenant, id).await?)
     }
 
-    async fn check_compatibility(&self, schema: &Schema, document: &str) -> Result<(), ControlError> {
+    async fn check_compatibility(
+        &self,
+        tenant: Tenant,
+        schema: &Schema,
+        document: &str,
+    ) -> Result<(), ControlError> {
         let Some(latest) = schema.versions.last().map(|latest| latest.document.clone()) else {
             return Ok(());
         };
         let (promise, document) = (schema.compatibility, document.to_owned());
-        let checked = self.environment.run_blocking(move || promise.check(&latest, &document)).await;
+        let (check, turn) = (self.compatibility_check, self.comparisons.acquire(tenant.account()).await);
+        // The turn ends with the comparison, also when the caller has gone.
+        let (checked, _) =
+            self.environment.run_blocking(move || (check(promise, &latest, &document), turn)).await;
         checked.map_err(|why| ControlError::Incompatible { id: schema.id.clone(), why })
     }
 
@@ -182,7 +193,8 @@ fn changeable(control: &Control, tenant: Tenant, id: &str) -> Result<Arc<Schema>
     control.schema(tenant, id)
 }
 
-/// The subscriptions that chose a type whose events are validated by the schema. Each keeps its version.
+/// The subscriptions that chose a type whose events are validated by the schema, of a system type those of all accounts; the first
+/// 10,000. Each keeps its version.
 ///
 /// # Errors
 /// If the account is gone.
@@ -191,13 +203,24 @@ pub fn subscriptions_of_schema(
     tenant: Tenant,
     id: &str,
 ) -> Result<Vec<SubscriptionId>, ControlError> {
-    let account = control.account(tenant)?;
-    let with_schema = account.event_types.values().filter(|found| found.schema.as_deref() == Some(id));
-    let names: Vec<_> = with_schema.map(|found| found.name.as_str()).collect();
-    let is_touched = |one: &SubscribedType| names.iter().any(|name| one.chooses(name));
-    let subscriptions = account.subscriptions.values();
-    let touched = subscriptions.filter(|subscription| subscription.types.iter().any(is_touched));
-    Ok(touched.map(|subscription| subscription.id).collect())
+    let own = control.account(tenant)?;
+    let Some(schema) = own.schema(id) else { return Ok(Vec::new()) };
+    let view = control.catalog.view();
+    let is_shared = own.system.schemas.get(id).is_some_and(|shared| Arc::ptr_eq(shared, schema));
+    let others = view.accounts.values().filter(|other| is_shared && other.account.id != tenant.account());
+    let mut touched = Vec::new();
+    for account in others.chain([&own]) {
+        let types = account.event_types.keys().chain(account.system.event_types.keys());
+        let has_schema = |name: &&String| {
+            let found = account.event_type(name).and_then(|event_type| account.schema_of(event_type));
+            found.is_some_and(|found| Arc::ptr_eq(found, schema))
+        };
+        let names: Vec<_> = types.filter(has_schema).collect();
+        let is_touched = |one: &SubscribedType| names.iter().any(|name| one.chooses(name));
+        let subscriptions = account.subscriptions.values().filter(|one| one.types.iter().any(is_touched));
+        touched.extend(subscriptions.map(|subscription| subscription.id).take(TOUCHED_MAX - touched.len()));
+    }
+    Ok(touched)
 }
 
 /// The document of a schema version of any account, for whoever knows all three names; none if there is none.

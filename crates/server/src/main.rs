@@ -18,6 +18,7 @@ mod operator_key;
 mod original;
 mod private_files;
 mod readiness;
+mod schema_comparison;
 mod secret_file;
 mod serve;
 mod shutdown;
@@ -64,6 +65,8 @@ enum Command {
     Completion {
         shell: clap_complete::Shell,
     },
+    #[command(name = schema_comparison::COMMAND, hide = true)]
+    CompareSchemas,
     #[command(flatten)]
     Client(fanfare_cli::Command),
 }
@@ -92,6 +95,7 @@ async fn main() -> ExitCode {
         }
         Command::Log(command) => accept_loss::run(command).await,
         Command::Completion { shell } => print_completion(shell),
+        Command::CompareSchemas => schema_comparison::run(),
         Command::Client(command) => return fanfare_cli::run(command, arguments.global).await,
     };
     match result {

@@ -124,7 +124,8 @@ impl Node {
         };
         let readiness = watch::Sender::new(Readiness::Ready);
         let ingest = Ingest::new(parts.clone(), config.ingest_limits());
-        let control = Control::new(catalog.clone(), deliveries.delivery.clone(), sinks, environment);
+        let control = Control::new(catalog.clone(), deliveries.delivery.clone(), sinks, environment)
+            .comparing_by(crate::schema_comparison::check);
         tasks.spawn(stop_serving.clone().run_until_cancelled_owned(control.authenticator().keep_recent()));
         let services = Services {
             ingest: ingest.clone(),

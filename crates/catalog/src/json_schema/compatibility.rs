@@ -10,6 +10,8 @@ use jsonschema::canonical::{self, CanonicalSchema, Containment, Satisfiability};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::{parse, written};
+
 /// Longest text of the data that are not compatible.
 const WITNESS_CHARS_MAX: usize = 400;
 
@@ -29,7 +31,7 @@ pub enum Compatibility {
 }
 
 /// Data for which a new version breaks its schema's promise.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncompatibleVersions {
     pub refusing: RefusingVersion,
     /// A schema of exactly these data; none if it cannot be told whether there are any.
@@ -37,7 +39,7 @@ pub struct IncompatibleVersions {
 }
 
 /// Which of the two versions refuses data of the other.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RefusingVersion {
     New,
     Latest,
@@ -50,7 +52,15 @@ impl Compatibility {
         *self == Self::default()
     }
 
-    /// Refuses the document of a new version that does not keep the promise to `old`. Takes time: off the async threads.
+    /// The refusal of a version that could not be compared.
+    #[must_use]
+    pub fn undecided(self) -> IncompatibleVersions {
+        let refusing = if self == Self::Forward { RefusingVersion::Latest } else { RefusingVersion::New };
+        IncompatibleVersions { refusing, data: None }
+    }
+
+    /// Refuses the document of a new version that does not keep the promise to `old`. Neither the time nor the stack that this takes
+    /// has a limit: a node calls it in another process.
     ///
     /// # Errors
     /// If there are data that the one version allows and the other refuses, or that cannot be excluded.
@@ -101,9 +111,13 @@ enum RefusedData {
 
 /// The data that the document `of` describes and the document `by` refuses.
 fn refused_data(by: &str, of: &str) -> RefusedData {
-    let (Some(reader), Some(writer)) = (canonical(by, false), canonical(of, true)) else {
-        return RefusedData::Unknown;
-    };
+    let (Ok(by), Ok(of)) = (parse(by), parse(of)) else { return RefusedData::Unknown };
+    let Some(reader) = canonical(&by) else { return RefusedData::Unknown };
+    // The algebra knows equal schemas where it cannot compare a recursive one with its closed form.
+    if canonical(&of).is_some_and(|open| open == reader) {
+        return RefusedData::Nothing;
+    }
+    let Some(writer) = canonical(&written::closed(&of)) else { return RefusedData::Unknown };
     if matches!(reader.covers(&writer), Ok(Containment::Yes)) {
         return RefusedData::Nothing;
     }
@@ -115,43 +129,8 @@ fn refused_data(by: &str, of: &str) -> RefusedData {
     }
 }
 
-fn canonical(document: &str, is_written: bool) -> Option<CanonicalSchema> {
-    let mut schema: Value = serde_json::from_str(document).ok()?;
-    if is_written {
-        close(&mut schema);
-    }
-    canonical::options().offline().should_validate_formats(true).canonicalize(&schema).ok()
-}
-
-/// Forbids what a schema does not mention, wherever it stands alone: a part of a composed schema describes other data than the
-/// whole.
-fn close(schema: &mut Value) {
-    const COMPOSING: [&str; 11] = [
-        "$ref",
-        "$dynamicRef",
-        "allOf",
-        "anyOf",
-        "oneOf",
-        "not",
-        "if",
-        "dependentSchemas",
-        "dependencies",
-        "patternProperties",
-        "unevaluatedProperties",
-    ];
-    let Value::Object(members) = schema else { return };
-    if COMPOSING.iter().any(|keyword| members.contains_key(*keyword)) {
-        return;
-    }
-    if members.contains_key("properties") && !members.contains_key("additionalProperties") {
-        members.insert("additionalProperties".to_owned(), Value::Bool(false));
-    }
-    if let Some(Value::Object(properties)) = members.get_mut("properties") {
-        properties.values_mut().for_each(close);
-    }
-    for keyword in ["items", "additionalProperties", "contains"] {
-        members.get_mut(keyword).into_iter().for_each(close);
-    }
+fn canonical(schema: &Value) -> Option<CanonicalSchema> {
+    canonical::options().offline().should_validate_formats(true).canonicalize(schema).ok()
 }
 
 /// One line of bounded length.
@@ -199,7 +178,20 @@ mod tests {
             schema["additionalProperties"] = json!(false);
             schema
         };
+        let defined = |inner: Value| json!({ "properties": { "by": { "$ref": "#/$defs/By" } }, "$defs": { "By": inner } });
+        let or_null = |inner: Value| order(json!({ "by": { "anyOf": [inner, { "type": "null" }] } }), &[]);
+        let tree = |title: &str| json!({ "title": title, "type": "object", "properties": { "below": { "items": { "$ref": "#" } } } });
         let table = [
+            (
+                "an optional property more in a definition",
+                defined(one()),
+                defined(both(&["id"])),
+                (true, true),
+            ),
+            ("a required one there", defined(one()), defined(both(&["id", "total"])), (false, true)),
+            ("an optional one in an alternative", or_null(one()), or_null(both(&["id"])), (true, true)),
+            ("a required one in it", or_null(one()), or_null(both(&["id", "total"])), (false, true)),
+            ("the title of a recursive schema", tree("old"), tree("new"), (true, true)),
             ("nothing", one(), one(), (true, true)),
             ("an optional property more", one(), both(&["id"]), (true, true)),
             ("one less", both(&["id"]), one(), (true, true)),
@@ -229,6 +221,15 @@ mod tests {
     }
 
     #[test]
+    fn data_that_a_schema_mentions_are_never_taken_to_be_absent() {
+        let having = |name: &str| order(json!({ name: { "type": "string" } }), &[name]);
+        let contact = |keyword: &str| json!({ keyword: [having("email"), having("phone")] });
+        assert!(!kept(&contact("anyOf"), &contact("oneOf")).0, "data may have both");
+        let undescribed = |id: &str| order(json!({ "id": { "type": id } }), &["id", "total"]);
+        assert_eq!(kept(&undescribed("string"), &undescribed("number")), (false, false));
+    }
+
+    #[test]
     fn a_refusal_shows_the_data_that_break() {
         let old = order(json!({ "id": { "type": "string" } }), &["id"]).to_string();
         let new = order(json!({ "id": { "type": "string", "maxLength": 8 } }), &["id"]).to_string();
@@ -247,5 +248,15 @@ mod tests {
         assert_eq!(kept(&composed, &composed), (true, true));
         let reference = json!({ "$ref": "#/$defs/Order", "$defs": { "Order": base } });
         assert_eq!(kept(&reference, &reference), (true, true));
+        let extended = |total: &str| {
+            let more = json!({ "properties": { "total": { "type": total } }, "required": ["total"] });
+            let whole = json!({ "allOf": [{ "$ref": "#/$defs/Order" }, more] });
+            json!({ "properties": { "alone": { "$ref": "#/$defs/Order" }, "whole": whole }, "$defs": { "Order": base } })
+        };
+        assert_eq!(
+            kept(&extended("number"), &extended("string")),
+            (false, false),
+            "a composed definition stays open"
+        );
     }
 }

@@ -12,13 +12,14 @@ async fn delete(caller: &Caller) -> Result<(), Status> {
     answer(caller.event_types.clone().delete_event_type(request)).await.map(drop)
 }
 
-async fn add_version(caller: &Caller) -> Result<(), Status> {
+/// Gives the subscriptions that the version touches.
+async fn add_version(caller: &Caller) -> Result<Vec<String>, Status> {
     let request = v1::CreateSchemaVersionRequest {
         schema_id: "Paid".to_owned(),
         document: "{}".to_owned(),
         ..Default::default()
     };
-    answer(caller.schemas.clone().create_schema_version(request)).await.map(drop)
+    answer(caller.schemas.clone().create_schema_version(request)).await.map(|added| added.subscription_ids)
 }
 
 async fn publish(node: &Node, caller: &Caller) -> Result<(), Status> {
@@ -58,6 +59,9 @@ async fn every_account_uses_a_system_type_and_only_its_operator_changes_it() {
     let sink = later.sink(webhook("https://example.com/hook")).await.unwrap();
     let subscription = later.subscription(choice(&sink, "paid")).await.unwrap();
     assert_eq!(subscription.selectors[0].version, Some(v1::selector::Version::SchemaVersion(2)));
+    let own = earlier.sink(webhook("https://example.com/hook")).await.unwrap();
+    earlier.subscription(choice(&own, "paid")).await.unwrap();
+    assert_eq!(add_version(&operator).await.unwrap(), [subscription.id.as_str()]);
     assert!(delete(&operator).await.unwrap_err().message().contains(&subscription.id));
     node.catalog.delete_subscription(later.tenant, subscription.id.parse().unwrap()).await.unwrap();
     delete(&operator).await.unwrap();

@@ -1,0 +1,123 @@
+//! The data that producers write by a schema: nothing that the schema does not mention. Pure.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value};
+
+/// Keywords whose subschemas describe a value together with others.
+const COMPOSING: [&str; 8] =
+    ["$dynamicRef", "allOf", "oneOf", "not", "if", "dependentSchemas", "dependencies", "patternProperties"];
+/// Keywords that describe the members of a value.
+const OF_MEMBERS: [&str; 6] =
+    ["properties", "required", "additionalProperties", "unevaluatedProperties", "minProperties", "items"];
+/// Keywords that a document has once, or that no value is validated by.
+const OF_DOCUMENT: [&str; 5] = ["$schema", "$id", "id", "$defs", "definitions"];
+
+/// The targets of references that get a closed copy: other places may compose the original.
+struct ClosedCopies<'a> {
+    document: &'a Value,
+    /// False if a reference may be relative to something else than the root, or a copy would repeat a name.
+    follows_references: bool,
+    /// Number of the copy, by JSON pointer.
+    numbers: BTreeMap<String, usize>,
+    open: Vec<(usize, &'a Value)>,
+}
+
+/// The document with a ban on what it does not mention, wherever a subschema stands alone: a part of a composed schema describes
+/// other data than the whole.
+pub(super) fn closed(document: &Value) -> Value {
+    let Value::Object(members) = document else { return document.clone() };
+    let follows_references = !members.values().any(has_names);
+    let mut copies =
+        ClosedCopies { document, follows_references, numbers: BTreeMap::new(), open: Vec::new() };
+    let mut root = document.clone();
+    copies.close(&mut root);
+    let mut definitions = Map::new();
+    while let Some((number, target)) = copies.open.pop() {
+        let mut copy = target.clone();
+        if let Value::Object(members) = &mut copy {
+            members.retain(|keyword, _| !OF_DOCUMENT.contains(&keyword.as_str()));
+        }
+        copies.close(&mut copy);
+        definitions.insert(name_of(number), copy);
+    }
+    if let Value::Object(root) = &mut root
+        && !definitions.is_empty()
+        && let Value::Object(known) = root.entry("$defs").or_insert_with(|| Map::new().into())
+    {
+        known.extend(definitions);
+    }
+    root
+}
+
+impl ClosedCopies<'_> {
+    fn close(&mut self, schema: &mut Value) {
+        let Value::Object(members) = schema else { return };
+        let has = |keywords: &[&str]| keywords.iter().any(|keyword| members.contains_key(*keyword));
+        let (refers, branches) = (has(&["$ref"]), has(&["anyOf"]));
+        if has(&COMPOSING) || has(&["unevaluatedProperties"]) || refers && branches {
+            return;
+        }
+        if refers || branches {
+            if !has(&OF_MEMBERS) {
+                members.get_mut("$ref").into_iter().for_each(|reference| self.redirect(reference));
+                let branches = members.get_mut("anyOf").and_then(Value::as_array_mut);
+                // Data may have the members of several alternatives.
+                let branches =
+                    branches.filter(|all| all.iter().filter(|branch| may_have_members(branch)).count() == 1);
+                branches.into_iter().flatten().for_each(|branch| self.close(branch));
+            }
+            return;
+        }
+        if members.contains_key("properties") && !members.contains_key("additionalProperties") {
+            members.insert("additionalProperties".to_owned(), Value::Bool(false));
+            // A required member is mentioned: forbidden, it would leave no data at all.
+            let required = members.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
+            if let Some(Value::Object(properties)) = members.get_mut("properties") {
+                for name in required.iter().filter_map(Value::as_str) {
+                    properties.entry(name).or_insert(Value::Bool(true));
+                }
+            }
+        }
+        if let Some(Value::Object(properties)) = members.get_mut("properties") {
+            properties.values_mut().for_each(|property| self.close(property));
+        }
+        for keyword in ["items", "additionalProperties", "contains"] {
+            members.get_mut(keyword).into_iter().for_each(|child| self.close(child));
+        }
+    }
+
+    fn redirect(&mut self, reference: &mut Value) {
+        let pointer =
+            reference.as_str().and_then(|text| text.strip_prefix('#')).filter(|_| self.follows_references);
+        let Some((pointer, target)) = pointer.and_then(|at| Some((at, self.document.pointer(at)?))) else {
+            return;
+        };
+        let next = self.numbers.len();
+        let number = *self.numbers.entry(pointer.to_owned()).or_insert_with(|| {
+            self.open.push((next, target));
+            next
+        });
+        *reference = format!("#/$defs/{}", name_of(number)).into();
+    }
+}
+
+fn may_have_members(schema: &Value) -> bool {
+    !matches!(schema["type"].as_str(), Some("null" | "boolean" | "integer" | "number" | "string"))
+}
+
+fn name_of(number: usize) -> String {
+    format!("as-written-{number}")
+}
+
+/// True if the value has an identifier or an anchor in it.
+fn has_names(value: &Value) -> bool {
+    match value {
+        Value::Object(members) => members.iter().any(|(keyword, member)| {
+            matches!(keyword.as_str(), "$id" | "id" | "$anchor" | "$dynamicAnchor") && member.is_string()
+                || has_names(member)
+        }),
+        Value::Array(items) => items.iter().any(has_names),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => false,
+    }
+}
