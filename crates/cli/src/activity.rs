@@ -17,11 +17,6 @@ use crate::{
 };
 
 #[derive(Args, Debug)]
-#[command(after_help = "\
-Examples:
-  fanfare attempts --failed --subscription DF...
-  fanfare attempts --event o-7 --source /shop --subscription DF...
-  fanfare attempts --limit 1 -o json      # with the receiver's answer")]
 pub struct AttemptArguments {
     #[command(flatten)]
     list: RouteArguments,

@@ -23,11 +23,6 @@ pub enum EventCommand {
 }
 
 #[derive(Args, Debug)]
-#[command(after_help = "\
-Examples:
-  fanfare event tail --type com.acme.order.paid
-  fanfare event tail --from earliest --no-follow > events.jsonl
-  fanfare event tail --from 2026-01-31T12:00:00Z --limit 10")]
 pub struct TailArguments {
     /// Only this event type; may be repeated
     #[arg(long = "type", value_name = "TYPE")]

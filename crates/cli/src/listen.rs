@@ -40,10 +40,6 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
 const SECRET_FILE: &str = "webhook-secret";
 
 #[derive(Args, Debug)]
-#[command(after_help = "\
-Examples:
-  fanfare listen --type com.acme.order.paid
-  fanfare listen --forward-to localhost:3000/hook")]
 pub struct ListenArguments {
     /// Only this event type; may be repeated
     #[arg(long = "type", value_name = "TYPE")]

@@ -27,12 +27,6 @@ const INPUT_BYTES_MAX: u64 = 4 << 20;
 const SHORT_WAIT: Duration = Duration::from_millis(300);
 
 #[derive(Args, Debug, Default)]
-#[command(after_help = "\
-Examples:
-  fanfare publish com.acme.order.paid '{\"total\": 42}' --subject order-7
-  fanfare publish com.acme.order.paid @order.json --source /shop --id 7
-  fanfare publish com.acme.order.paid '{\"total\": 42}' --count 1000 --rate 50
-  fanfare publish com.acme.order.paid - < orders.jsonl")]
 pub struct PublishArguments {
     /// Event type, such as com.acme.order.paid
     #[arg(value_name = "TYPE")]

@@ -57,10 +57,6 @@ pub enum CreateSinkCommand {
 }
 
 #[derive(Args, Debug)]
-#[command(after_help = "\
-Examples:
-  fanfare sink create webhook --url https://example.com/hook
-  fanfare sink create webhook --url https://example.com/hook --batch --concurrency-max 8")]
 pub struct WebhookArguments {
     /// https URL; http where the operator allows it
     #[arg(long)]
@@ -114,7 +110,6 @@ pub struct KinesisArguments {
 }
 
 #[derive(Args, Debug)]
-#[command(after_help = "Example:\n  fanfare sink create segment --write-key KEY --user-id-pointer /customer")]
 pub struct SegmentArguments {
     /// The write key of the source
     #[arg(long, value_name = "KEY")]

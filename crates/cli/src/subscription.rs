@@ -48,10 +48,6 @@ pub enum SubscriptionCommand {
 const AS_PUBLISHED: &str = "as-published";
 
 #[derive(Args, Debug)]
-#[command(after_help = "\
-Examples:
-  fanfare subscription create --sink DG... --type com.acme.order.paid
-  fanfare subscription create --sink DG... --type com.acme.order.paid@2 --from earliest")]
 pub struct CreateSubscriptionArguments {
     /// The sink's id
     #[arg(long, value_name = "ID")]
@@ -71,10 +67,6 @@ pub struct CreateSubscriptionArguments {
 }
 
 #[derive(Args, Debug)]
-#[command(after_help = "\
-Examples:
-  fanfare subscription seek DF... --from earliest
-  fanfare subscription seek DF... --from 2026-12-01T13:00:00Z")]
 pub struct SeekArguments {
     id: String,
     /// Where to begin: earliest, latest, a time (RFC 3339), or a position as PARTITION@OFFSET

@@ -4,7 +4,7 @@ use std::{env, ffi::OsString, process::ExitCode, sync::LazyLock};
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches, error::ErrorKind, parser::ValueSource};
 
-use crate::Arguments;
+use crate::{Arguments, examples};
 
 /// Version, and the commit if the build was told one by `FANFARE_COMMIT`.
 pub(crate) fn version() -> &'static str {
@@ -24,7 +24,7 @@ pub(crate) fn parse() -> Result<Arguments, ExitCode> {
 }
 
 fn parse_line(line: &[OsString]) -> Result<Arguments, clap::Error> {
-    let mut command = Arguments::command();
+    let mut command = examples::added_to(Arguments::command());
     let matches = command.try_get_matches_from_mut(line)?;
     if let Some((name, option)) = unheeded(&matches) {
         let message = format!("`fanfare {name}` calls no node: leave out --{option}");

@@ -9,6 +9,7 @@ mod data_directory;
 mod descriptors;
 mod dev;
 mod disk_watch;
+mod examples;
 mod first_key;
 mod hangup;
 mod init;
