@@ -13,7 +13,10 @@ use std::{
 use bytes::Bytes;
 use clap::Args;
 use fanfare_client::CloudEventJson;
-use fanfare_proto::v1;
+use fanfare_proto::{
+    cloudevents::v1::cloud_event::{CloudEventAttributeValue, cloud_event_attribute_value::Attr},
+    v1,
+};
 use http::{Method, Request, header::CONTENT_TYPE};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
@@ -44,7 +47,7 @@ pub struct ListenArguments {
     /// Only this event type; may be repeated
     #[arg(long = "type", value_name = "TYPE")]
     types: Vec<String>,
-    /// POST each event, signed, to this URL; http:// may be left out
+    /// POST each event, signed, to this URL; http:// may be left out, and localhost before a port
     #[arg(long, value_name = "URL", value_parser = forward_target)]
     forward_to: Option<Url>,
     /// Send earlier events again first: from earliest, a time (RFC 3339), or a position as PARTITION@OFFSET
@@ -119,7 +122,11 @@ async fn show(
             output.line(&format!("{}  {position}  {}  {}", clock(), event.r#type, event.id))
         };
     };
-    let body = serde_json::to_vec(&CloudEventJson(event)).expect("names are text and nothing else can fail");
+    // As a sink sends it.
+    let mut event = event.clone();
+    let time = CloudEventAttributeValue { attr: stored.append_time.map(Attr::CeTimestamp) };
+    event.attributes.entry("time".to_owned()).or_insert(time);
+    let body = serde_json::to_vec(&CloudEventJson(&event)).expect("names are text and nothing else can fail");
     let started = Instant::now();
     let answer = forwarder.forward(&message_id(&event.source, &event.id), body).await;
     let elapsed_ms = (started.elapsed().as_secs_f64() * 10_000.0).round() / 10.0;
@@ -186,9 +193,16 @@ fn refused(error: &hyper_util::client::legacy::Error) -> String {
     }
 }
 
-/// A URL, or what follows its `http://`.
+/// A URL, or what follows its `http://`; a port alone is of this machine.
 fn forward_target(text: &str) -> Result<Url, String> {
-    let with_scheme = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
+    let without_host = text.trim_start_matches(':');
+    // A URL would take the number for an IPv4 address.
+    let is_port = without_host.split(['/', '?']).next().is_some_and(|first| first.parse::<u64>().is_ok());
+    let with_scheme = match text {
+        _ if is_port => format!("http://localhost:{without_host}"),
+        _ if text.contains("://") => text.to_owned(),
+        _ => format!("http://{text}"),
+    };
     let url: Url = with_scheme.parse().map_err(|error| format!("not a URL: {error}"))?;
     if !matches!(url.scheme(), "http" | "https") || text.starts_with('/') {
         return Err("expected an address such as localhost:3000/hook or https://host/hook".to_owned());

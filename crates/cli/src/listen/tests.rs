@@ -39,12 +39,14 @@ fn events_are_forwarded_to_a_url_or_to_a_host_and_port() {
     for (text, url) in [
         ("http://localhost:3000/hook", "http://localhost:3000/hook"),
         ("https://x.test/", "https://x.test/"),
+        ("3000", "http://localhost:3000/"),
+        (":3000/hook", "http://localhost:3000/hook"),
         ("localhost:3000", "http://localhost:3000/"),
         ("127.0.0.1:3000/hook?a=1", "http://127.0.0.1:3000/hook?a=1"),
     ] {
         assert_eq!(forward_target(text).unwrap().as_str(), url);
     }
-    for bad in ["", "http://", "ftp://x/", "/hook"] {
+    for bad in ["", "http://", "ftp://x/", "/hook", "70000"] {
         assert!(forward_target(bad).is_err(), "{bad} was taken");
     }
 }
