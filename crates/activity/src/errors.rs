@@ -41,7 +41,7 @@ impl ErrorCode {
         match (why.class, why.status) {
             (Failure::CREDENTIALS, _) => Self::error(93102),
             (Failure::THROTTLED, _) => Self::error(93103),
-            (Failure::SERVICE, _) if why.message.starts_with("ResourceNotFound") => Self::error(93104),
+            (Failure::STREAM_UNKNOWN, _) => Self::error(93104),
             _ if matches!(outcome, Outcome::Throttled { .. }) => Self::warning(91302),
             (Failure::TOO_OLD, _) => Self::EXPIRED,
             (Failure::ENCODING | Failure::TOO_LARGE, _) => Self::error(91303),
@@ -160,6 +160,32 @@ impl ErrorGroup {
 mod tests {
     use super::*;
     use crate::attempts::tests::route;
+
+    #[test]
+    fn each_failure_has_the_code_of_twilios_dictionary() {
+        for (class, status, is_throttled, number) in [
+            (Failure::TOO_OLD, 0, false, 91301),
+            (Failure::HTTP_STATUS, 429, true, 91302),
+            (Failure::TOO_LARGE, 0, false, 91303),
+            (Failure::CONNECTION_BUDGET, 0, false, 91304),
+            (Failure::GONE, 410, false, 91305),
+            (Failure::HTTP_STATUS, 503, false, 91306),
+            (Failure::TLS, 0, false, 91307),
+            (Failure::TIMEOUT, 0, false, 91308),
+            (Failure::REDIRECT, 302, false, 93101),
+            (Failure::CREDENTIALS, 403, false, 93102),
+            (Failure::THROTTLED, 400, true, 93103),
+            (Failure::STREAM_UNKNOWN, 400, false, 93104),
+        ] {
+            let why = Failure::new(class, "").with_status(status);
+            let outcome = match is_throttled {
+                true => Outcome::Throttled { after: None, why: why.clone() },
+                false => Outcome::Retry { after: None, why: why.clone() },
+            };
+            let is_warning = [91302, 91304].contains(&number);
+            assert_eq!(ErrorCode::of(&outcome, &why), ErrorCode { number, is_warning }, "{class}");
+        }
+    }
 
     #[test]
     fn errors_are_told_at_powers_of_ten_and_every_twenty_minutes() {

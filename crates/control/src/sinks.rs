@@ -307,8 +307,12 @@ pub async fn test_sink(
     id: &str,
     event: impl FnOnce(&str) -> Bytes + Send,
 ) -> Result<(), ControlError> {
-    let stored = control.sink(tenant, id)?;
-    let sink = control.sinks.build(tenant.account(), &stored.config)?;
+    let mut config = control.sink(tenant, id)?.config.clone();
+    if let SinkConfig::Segment(segment) = &mut config {
+        // The test event has no user where the owner's events have theirs.
+        segment.user_id_pointer = None;
+    }
+    let sink = control.sinks.build(tenant.account(), &config)?;
     let mut test_id = [0; 16];
     control.environment.random().fill(&mut test_id);
     let delivery = Delivery {

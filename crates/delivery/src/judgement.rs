@@ -5,7 +5,8 @@
 //! - Throttling counts against nobody: the sink gets nothing before the time that it names.
 //! - A rejection is settled only if the event is rejected again after a delivery on another key, which proves that the
 //!   sink takes events. Where there is no other key, many tries over a long time have to do. Until then the event is
-//!   held, and a sink that rejects everything is down.
+//!   held, and a sink that rejects everything is down. An event that was not sent because it does not fit the kind of sink is given
+//!   up at once.
 
 mod circuit_breaker;
 mod concurrency;
@@ -89,7 +90,7 @@ pub(crate) fn judge(history: &History, outcome: &Outcome, policy: &RetryPolicy) 
         Outcome::Delivered { .. } => Verdict::Deliver,
         Outcome::Withheld => Verdict::Withhold,
         Outcome::Throttled { after, .. } => Verdict::Throttle { after: *after },
-        Outcome::Rejected { .. } if is_confirmed(history, policy) => Verdict::Reject,
+        Outcome::Rejected { why } if why.is_unfit_event() || is_confirmed(history, policy) => Verdict::Reject,
         Outcome::Rejected { .. } => {
             let mut streak = history.streak;
             streak.add_rejection(history.source, history.now_ms);

@@ -46,6 +46,8 @@ impl Failure {
     pub const THROTTLED: &'static str = "throttled";
     /// Credentials missing or refused.
     pub const CREDENTIALS: &'static str = "credentials";
+    /// The service has no such stream.
+    pub const STREAM_UNKNOWN: &'static str = "stream_unknown";
     /// The service answered with an error of its own.
     pub const SERVICE: &'static str = "service";
 
@@ -60,6 +62,12 @@ impl Failure {
     pub(crate) fn with_answer(self, body: &[u8]) -> Self {
         let text = || String::from_utf8_lossy(body).replace(|symbol| !is_printable(symbol), " ").into();
         Self { answer: (!body.is_empty()).then(text), ..self }
+    }
+
+    /// The event was not sent, since it does not fit the kind of sink. Such a failure says nothing about the receiver.
+    #[must_use]
+    pub fn is_unfit_event(&self) -> bool {
+        matches!(self.class, Self::ENCODING | Self::TOO_LARGE)
     }
 
     #[must_use]

@@ -70,6 +70,7 @@ pub(super) fn for_all(error: &SdkError<PutRecordsError>, count: usize, text: Ans
         | "InvalidSignatureException"
         | "MissingAuthenticationTokenException"
         | "UnrecognizedClientException" => Outcome::SinkDown { after: None, why: why(Failure::CREDENTIALS) },
+        "ResourceNotFoundException" => Outcome::SinkDown { after: None, why: why(Failure::STREAM_UNKNOWN) },
         _ => Outcome::SinkDown { after: None, why: why(Failure::SERVICE) },
     }
 }

@@ -161,7 +161,7 @@ async fn request_refused_as_a_whole_has_one_outcome() {
     for (status, code, events, expected) in [
         (400, "ProvisionedThroughputExceededException", 2, ("throttled", Failure::THROTTLED)),
         (400, "KMSThrottlingException", 1, ("throttled", Failure::THROTTLED)),
-        (400, "ResourceNotFoundException", 1, ("down", Failure::SERVICE)),
+        (400, "ResourceNotFoundException", 1, ("down", Failure::STREAM_UNKNOWN)),
         (400, "KMSDisabledException", 1, ("down", Failure::SERVICE)),
         (400, "AccessDeniedException", 1, ("down", Failure::CREDENTIALS)),
         (400, "UnrecognizedClientException", 2, ("down", Failure::CREDENTIALS)),
