@@ -46,6 +46,7 @@ enum Published {
 pub(crate) struct EventGateway {
     pub(crate) ingest: Ingest,
     pub(crate) reader: EventReader,
+    pub(crate) control: fanfare_control::Control,
     pub(crate) gate: Gate,
 }
 
@@ -56,7 +57,7 @@ impl EventGateway {
     {
         let (parts, body) = request.into_parts();
         let answered = match parts.method {
-            Method::GET => server_sent::read(&self.reader, &self.gate, &parts).await,
+            Method::GET => server_sent::read(&self, &parts).await,
             _ => self.publish(&parts, body).await,
         };
         answered.unwrap_or_else(|problem| refusal(&problem))

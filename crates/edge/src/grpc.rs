@@ -98,8 +98,12 @@ impl Services {
             changes: changes.clone(),
             base_url: self.public_url.map_or(BaseUrl::OfRequest { is_encrypted }, BaseUrl::Configured),
         };
-        let events =
-            EventGateway { ingest: self.ingest.clone(), reader: self.reader.clone(), gate: gate.clone() };
+        let events = EventGateway {
+            ingest: self.ingest.clone(),
+            reader: self.reader.clone(),
+            control: self.control.clone(),
+            gate: gate.clone(),
+        };
         let control = ControlServices::new(self.control.clone());
         let mut routes = Routes::builder();
         routes

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use fanfare_control::{Delivery, event_json};
-use fanfare_ingest::{EventPage, EventReader, ReadQuery, StoredEvent};
+use fanfare_ingest::{EventPage, ReadQuery, StoredEvent};
 use fanfare_model::{Offset, StartAt, Timestamp};
 use futures_util::{StreamExt, stream};
 use http::{HeaderValue, Response, header, request::Parts};
@@ -17,22 +17,19 @@ use hyper::body::Frame;
 use tonic::body::Body as TonicBody;
 use url::form_urlencoded;
 
-use super::answer;
-use crate::{
-    auth::{Gate, StreamCaller},
-    problem::Problem,
-};
+use super::{EventGateway, answer};
+use crate::{auth::StreamCaller, problem::Problem};
 
 /// The gRPC method with the same effect, whose permission is needed.
 const METHOD: &str = "/fanfare.v1.ReaderService/ReadEvents";
 
-pub(super) async fn read(
-    reader: &EventReader,
-    gate: &Gate,
-    parts: &Parts,
-) -> Result<Response<TonicBody>, Problem> {
-    let StreamCaller { tenant, key_end } = gate.stream_caller_of(METHOD, &parts.headers).await?;
-    let pages = reader.open(tenant, query(parts)?).await?;
+pub(super) async fn read(gateway: &EventGateway, parts: &Parts) -> Result<Response<TonicBody>, Problem> {
+    let StreamCaller { tenant, key_end } = gateway.gate.stream_caller_of(METHOD, &parts.headers).await?;
+    let query = query(parts)?;
+    for name in &query.types {
+        gateway.control.event_type(tenant, name)?;
+    }
+    let pages = gateway.reader.open(tenant, query).await?;
     let messages = stream::unfold(Some((pages, key_end)), async |open| {
         let (mut pages, mut key_end) = open?;
         let page = tokio::select! {

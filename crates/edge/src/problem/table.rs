@@ -174,6 +174,7 @@ impl Condition {
             Self::Unknown { kind: "event type" } => Some(91104),
             Self::Unknown { .. } => Some(20404),
             Self::Limit { kind: "sinks" } => Some(91003),
+            Self::Limit { kind: "subscriptions" } => Some(91101),
             Self::InUse { kind: "sink" } => Some(91007),
             Self::SinkInvalid => Some(91000),
             Self::SinkTestFailed => Some(93101),

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, str::FromStr};
 
 use fanfare_control::{Control, Tenant};
 use http::{Uri, header, request::Parts, uri::Authority};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use url::form_urlencoded;
 
 use super::answer::RestError;
@@ -29,6 +30,12 @@ impl Call {
     pub(super) fn link(&self, path: &str) -> String {
         format!("{}/v1/{path}", self.base_url)
     }
+}
+
+/// A name as one segment of a link's path.
+pub(super) fn segment(name: &str) -> PercentEncode<'_> {
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_').remove(b'*');
+    utf8_percent_encode(name, ENCODED)
 }
 
 /// Parameters of the query and of the form, by name; a name may come several times.

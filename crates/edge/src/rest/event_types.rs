@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{
     answer::{RestAnswer, RestError, date},
-    call::Call,
+    call::{Call, segment},
     page::{self, PageItem},
 };
 
@@ -41,7 +41,7 @@ fn document(call: &Call, event_type: &EventType) -> Value {
         "documentation_url": null,
         "date_created": date(event_type.created),
         "date_updated": date(event_type.updated),
-        "url": call.link(&format!("Types/{}", event_type.name)),
+        "url": call.link(&format!("Types/{}", segment(&event_type.name))),
         "links": { "schema": schema },
     })
 }

@@ -25,8 +25,10 @@ const SID_MALFORMED: u32 = 91006;
 #[derive(Deserialize)]
 struct WebhookConfiguration {
     destination: String,
-    method: Option<String>,
-    batch_events: Option<bool>,
+    #[serde(default = "post")]
+    method: String,
+    #[serde(default)]
+    batch_events: bool,
 }
 
 #[derive(Deserialize)]
@@ -39,6 +41,10 @@ struct KinesisConfiguration {
 #[derive(Deserialize)]
 struct SegmentConfiguration {
     write_key: Secret,
+}
+
+fn post() -> String {
+    "POST".to_owned()
 }
 
 pub(super) async fn list(call: &Call) -> Result<RestAnswer, RestError> {
@@ -65,7 +71,8 @@ pub(super) async fn list(call: &Call) -> Result<RestAnswer, RestError> {
 
 pub(super) async fn create(call: &Call) -> Result<RestAnswer, RestError> {
     let description = call.parameters.required("Description")?.to_owned();
-    let configuration = call.parameters.required("SinkConfiguration")?;
+    let configuration = call.parameters.get("SinkConfiguration");
+    let configuration = configuration.ok_or_else(|| RestError::missing("SinkConfiguration"))?;
     let sink_type = call.parameters.required("SinkType")?;
     let kind = kind(sink_type, configuration)?;
     let delivery = DeliverySettings::default();
@@ -88,7 +95,10 @@ pub(super) async fn update(call: &Call) -> Result<RestAnswer, RestError> {
     let description = call.parameters.required("Description")?;
     let change =
         |stored: &Sink| SinkSettings { description: description.to_owned(), ..SinkSettings::of(stored) };
-    let updated = call.control.update_sink(call.tenant, call.name(0), "", change).await.map_err(refusal)?;
+    call.control.sink(call.tenant, call.name(0)).map_err(refusal)?;
+    let updated = call.control.update_sink(call.tenant, call.name(0), "", change).await;
+    let updated =
+        updated.map_err(|error| RestError::from(error).naming("sink.description", "Description"))?;
     Ok(RestAnswer::found(&document(call, &updated)))
 }
 
@@ -117,20 +127,24 @@ pub(super) fn refusal(error: ControlError) -> RestError {
 fn kind(name: &str, configuration: &str) -> Result<SinkKind, RestError> {
     let wrong = |problem: String| RestError::new(StatusCode::BAD_REQUEST, NOT_CREATED, problem);
     let unreadable = |error| wrong(format!("SinkConfiguration: {error}"));
+    // Serde would take the fields from an array, too.
+    if !configuration.trim_start().starts_with('{') {
+        return Err(wrong("SinkConfiguration: is no JSON object".to_owned()));
+    }
     match name {
         "webhook" => {
             let given: WebhookConfiguration = serde_json::from_str(configuration).map_err(unreadable)?;
-            let method = match given.method.map(|method| method.to_ascii_uppercase()).as_deref() {
-                None | Some("POST") => WebhookMethod::Post,
-                Some("GET") => WebhookMethod::Get,
-                Some(other) => {
+            let method = match given.method.to_ascii_uppercase().as_str() {
+                "POST" => WebhookMethod::Post,
+                "GET" => WebhookMethod::Get,
+                other => {
                     return Err(wrong(format!("SinkConfiguration.method: is {other:?}, use POST or GET")));
                 }
             };
             Ok(SinkKind::Webhook(WebhookSettings {
                 destination: given.destination,
                 method,
-                batch_events: given.batch_events.unwrap_or(false),
+                batch_events: given.batch_events,
                 signs_as_account: true,
                 ..WebhookSettings::default()
             }))

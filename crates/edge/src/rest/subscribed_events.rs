@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{
     answer::{RestAnswer, RestError},
-    call::Call,
+    call::{Call, segment},
     page::{self, PageItem},
     subscriptions::{check_type, of_types, types_empty, version},
 };
@@ -93,6 +93,6 @@ fn document(call: &Call, subscription: &Subscription, chosen: &SubscribedType) -
         "subscription_sid": subscription.id.to_string(),
         "type": event_type,
         "schema_version": schema_version,
-        "url": call.link(&format!("Subscriptions/{}/SubscribedEvents/{event_type}", subscription.id)),
+        "url": call.link(&format!("Subscriptions/{}/SubscribedEvents/{}", subscription.id, segment(event_type))),
     })
 }

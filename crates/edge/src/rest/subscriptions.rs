@@ -75,11 +75,18 @@ pub(super) async fn fetch(call: &Call) -> Result<RestAnswer, RestError> {
 pub(super) async fn update(call: &Call) -> Result<RestAnswer, RestError> {
     let description = call.parameters.get("Description").filter(|description| !description.is_empty());
     let subaccounts = call.parameters.parsed(SUBACCOUNTS)?;
+    // Libraries from before July 2025 send it.
+    let sink = call.parameters.get("SinkSid");
+    if let Some(sink) = sink {
+        call.control.subscription(call.tenant, call.name(0))?;
+        call.control.sink(call.tenant, sink).map_err(|error| sinks::refusal(error).of_parameter())?;
+    }
     let change = |stored: &Subscription| {
         let settings = SubscriptionSettings::of(stored);
         let description = description.map_or(settings.description, str::to_owned);
         let includes_subaccounts = subaccounts.unwrap_or(stored.includes_subaccounts);
-        SubscriptionSettings { description, includes_subaccounts, ..settings }
+        let sink_id = sink.map_or(settings.sink_id, str::to_owned);
+        SubscriptionSettings { description, sink_id, includes_subaccounts, ..settings }
     };
     let updated = call.control.update_subscription(call.tenant, call.name(0), "", change).await?;
     Ok(RestAnswer::found(&document(call, &updated.subscription)))

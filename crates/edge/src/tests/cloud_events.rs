@@ -179,6 +179,7 @@ async fn server_sent_events_go_on_behind_the_last_id_and_end_with_their_key() {
         .collect();
     assert!(events.len() == 1 && events[0]["id"] == "2" && read.ends_with("id: 0@2\n\n"), "{read}");
     assert_eq!(open(&caller.key, "from=soon").await.status(), StatusCode::BAD_REQUEST);
+    assert_eq!(open(&caller.key, "type=never").await.status(), StatusCode::NOT_FOUND);
     let publisher = new_key(&node.catalog, caller.tenant.account(), fanfare_catalog::Role::Publisher).await;
     assert_eq!(open(&publisher, "").await.status(), StatusCode::FORBIDDEN);
     let following = open(&caller.key, "").await;

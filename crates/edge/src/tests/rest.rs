@@ -155,6 +155,24 @@ async fn a_schema_is_found_by_its_type_and_read_by_anybody() {
 }
 
 #[tokio::test]
+async fn a_link_leads_to_its_type_whatever_the_name_and_a_subscription_takes_another_sink() {
+    let node = Node::new().await;
+    let caller = node.caller("acme").await;
+    let user = User::of(&node, &caller);
+    node.event_type(&caller, "p/q:r", None, EventTypeStatus::Available).await;
+    let (old, new) = (user.sink().await, user.sink().await);
+    let form = [("Description", "x"), ("SinkSid", &old), ("Types", r#"{"type": "p/q:r"}"#)];
+    let made = user.post("/v1/Subscriptions", &form).await.1;
+    let path = made["url"].as_str().unwrap();
+    assert_eq!(user.post(path, &[("SinkSid", &new)]).await.1["sink_sid"], new);
+    for list in ["/v1/Types".to_owned(), format!("{path}/SubscribedEvents")] {
+        let page = user.get(&list).await.1;
+        let listed = page["types"].as_array().unwrap().iter().find(|one| one["type"] == "p/q:r").unwrap();
+        assert_eq!(user.get(listed["url"].as_str().unwrap()).await, (StatusCode::OK, listed.clone()));
+    }
+}
+
+#[tokio::test]
 async fn pages_lead_to_each_other_and_to_no_other_list() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
@@ -213,7 +231,9 @@ async fn wrong_requests_say_what_is_wrong_and_change_nothing() {
     let sink = user.sink().await;
     let sinks = [
         ("", EXAMPLE, "webhook", 20001),
-        ("x", "", "webhook", 20001),
+        ("x", "", "webhook", 91000),
+        ("x", r#"["https://example.com", "POST", true]"#, "webhook", 91000),
+        ("x", r#"{"destination": "https://example.com", "batch_events": null}"#, "webhook", 91000),
         ("x", EXAMPLE, "email", 91000),
         ("x", EXAMPLE, "kinesis", 91000),
         ("x", "no JSON", "webhook", 91000),
@@ -240,6 +260,11 @@ async fn wrong_requests_say_what_is_wrong_and_change_nothing() {
     assert_eq!(refused(&user.get("/v1/Sinks/x").await), (400, 91006));
     assert_eq!(refused(&user.get("/v1/Nothing").await), (404, 20404));
     assert_eq!(refused(&user.send(Method::PUT, "/v1/Sinks", &[]).await), (405, 20004));
+    let too_long = "x".repeat(5_000);
+    assert_eq!(
+        refused(&user.post(&format!("/v1/Sinks/{sink}"), &[("Description", &too_long)]).await),
+        (400, 20001)
+    );
     let long = "x".repeat(2 << 20);
     assert_eq!(refused(&user.post("/v1/Sinks", &[("Description", &long)]).await), (400, 20001));
     let view = node.catalog.view();
