@@ -29,7 +29,9 @@ pub enum AccountCommand {
         parent: String,
     },
     /// Delete an account with its keys, sinks, subscriptions, event types and schemas
-    #[command(after_help = "Its events expire with the others, and nobody can read them before.")]
+    #[command(
+        after_help = "Its events expire with the others, and only a parent's subscription to subaccounts receives them before."
+    )]
     Delete { id: String },
     /// Show one account
     Get { id: String },

@@ -101,22 +101,22 @@ pub(crate) async fn attempts(arguments: AttemptArguments, session: &Session) -> 
     };
     let found = client.activity().get_event_status(client.request(request)).await;
     let is_listed = failed || attempts.iter().any(|attempt| attempt.outcome() == AttemptOutcome::Delivered);
-    say(
-        match found
-            .map_err(|status| Failure::from_status("get the event's status", &status))?
-            .get_ref()
-            .status()
-        {
-            EventStatus::Delivered if is_listed => "delivered",
-            EventStatus::Delivered => "delivered, attempt not kept",
-            EventStatus::Pending => "pending",
-            EventStatus::DeadLettered => "given up: see `fanfare deadletter list`",
-            EventStatus::NotMatched => "not chosen by the subscription",
-            EventStatus::Unspecified => {
-                "its outcome is not known: it has left the log, or the subscription is newer"
-            }
-        },
-    );
+    let status =
+        found.map_err(|status| Failure::from_status("get the event's status", &status))?.get_ref().status();
+    if session.output.is_json() {
+        let name = status.as_str_name().trim_start_matches("EVENT_STATUS_").to_lowercase();
+        return session.output.fields(OutputFields::new().with("eventStatus", &name));
+    }
+    say(match status {
+        EventStatus::Delivered if is_listed => "delivered",
+        EventStatus::Delivered => "delivered, attempt not kept",
+        EventStatus::Pending => "pending",
+        EventStatus::DeadLettered => "given up: see `fanfare deadletter list`",
+        EventStatus::NotMatched => "not chosen by the subscription",
+        EventStatus::Unspecified => {
+            "its outcome is not known: it has left the log, or the subscription is newer"
+        }
+    });
     Ok(())
 }
 

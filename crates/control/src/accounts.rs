@@ -40,7 +40,8 @@ impl<'a> AccountControl<'a> {
         Ok(self.control.catalog.by(self.tenant).create_subaccount(parent, name).await?)
     }
 
-    /// Deletes an account with all that it owns. Its events stay in the log until they expire, where nobody reaches them.
+    /// Deletes an account with all that it owns. Its events stay in the log until they expire; only a subscription of its
+    /// parent to subaccounts still receives them.
     ///
     /// # Errors
     /// If the tenant has no such account but its own, or that one has subaccounts or a live operator key.

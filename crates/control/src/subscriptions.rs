@@ -14,6 +14,9 @@ use crate::{
     list::{ListRequest, Listed},
 };
 
+/// Time by which a caller's clock may be ahead.
+const CLOCK_SKEW_MS: u64 = 60_000;
+
 /// Wanted state of a subscription.
 #[derive(Clone, Debug)]
 pub struct SubscriptionSettings {
@@ -105,6 +108,11 @@ impl Control {
         start: &StartAt,
         reads_all: bool,
     ) -> Result<(), ControlError> {
+        if matches!(start, StartAt::Time(time) if time.0 > self.environment.clock().unix_ms() + CLOCK_SKEW_MS)
+        {
+            let problem = "is in the future, and the subscription would begin at once: give latest, or pause it until then";
+            return Err(FieldViolation::new("start.time", problem).into());
+        }
         let StartAt::Offsets(offsets) = start else { return Ok(()) };
         if self.catalog.is_repeat() {
             return Ok(());

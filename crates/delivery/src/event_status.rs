@@ -20,7 +20,7 @@ pub enum EventStatus {
     DeadLettered,
 }
 
-/// The status of an event of the subscription's own account.
+/// The status of an event of the subscription's account, or else of a subaccount whose events it receives.
 ///
 /// # Errors
 /// If a partition is not on this node, or cannot be read.
@@ -29,10 +29,15 @@ pub async fn event_status(
     subscription: &Subscription,
     id: EventIdHash,
 ) -> Result<EventStatus, DeadLetterError> {
-    let Subscription { id: subscription, account, .. } = *subscription;
-    for index in delivery.partitions_of(account, subscription).into_iter().map(|partition| partition.index) {
+    let Subscription { id: subscription, account, includes_subaccounts, .. } = *subscription;
+    let view = delivery.context.catalog.view();
+    let others =
+        view.accounts.values().filter(|other| includes_subaccounts && other.account.parent == Some(account));
+    let publishers = view.account(account).into_iter().chain(others).map(|view| &view.account);
+    let places = publishers.flat_map(|one| one.shard.partitions.iter().map(|index| (one.id, *index)));
+    for (publisher, index) in Vec::from_iter(places) {
         let partition = delivery.partition(index).await?;
-        let Some(event) = partition.find(account, id).await? else { continue };
+        let Some(event) = partition.find(publisher, id).await? else { continue };
         // In this order: an event below an older frontier that a newer cursor lacks is settled.
         let frontier = partition.positions().borrow().frontier;
         let Some(attachment) = partition.attachment(subscription) else { break };

@@ -34,7 +34,7 @@ pub(super) fn bootstrap(
     Ok(Object::Account(account))
 }
 
-/// The account leaves with all that it owns. Its events stay in the log until they expire, where nobody reaches them.
+/// The account leaves with all that it owns. Its events stay in the log until they expire.
 pub(super) fn delete(draft: &mut Draft<'_>, id: AccountId) -> Result<Object, ChangeError> {
     let view = draft.account(id)?;
     let in_use = |by: String| Err(ChangeError::InUse { kind: KIND, name: id.to_string(), by });

@@ -51,7 +51,7 @@ async fn attempts(node: &Node, caller: &Caller, mut request: v1::ListAttemptsReq
     }
 }
 
-async fn status(node: &Node, caller: &Caller, subscription: &str, id: &str) -> v1::EventStatus {
+pub(super) async fn status(node: &Node, caller: &Caller, subscription: &str, id: &str) -> v1::EventStatus {
     let request = v1::GetEventStatusRequest {
         subscription_id: subscription.to_owned(),
         event_source: event(id).source,

@@ -51,11 +51,21 @@ async fn a_family_is_received_from_every_partition_live_and_from_the_log_and_nob
         assert_eq!(answer(stats).await.unwrap().stats.unwrap().matched, matched);
     }
 
+    node.publish(&far, "paid", "far").await;
+    accounts(&node, 3..4).await;
+    let status = super::activity::status(&node, &parent, &id, "far").await;
+    assert!(matches!(status, v1::EventStatus::Pending | v1::EventStatus::Delivered), "{status:?}");
+
+    let tomorrow = std::time::SystemTime::now() + Duration::from_secs(86_400);
+    let start = Some(v1::StartPosition { start: Some(v1::start_position::Start::Time(tomorrow.into())) });
+    let seek = v1::SeekSubscriptionRequest { id: id.clone(), start, ..Default::default() };
+    assert_eq!(field(&answer(parent.subscriptions.seek_subscription(seek)).await.unwrap_err()), "start.time");
+
     node.catalog.delete_account(far.tenant.account()).await.unwrap();
     let start = Some(v1::StartPosition { start: Some(v1::start_position::Start::Earliest(())) });
     let seek = v1::SeekSubscriptionRequest { id: id.clone(), start, ..Default::default() };
     answer(parent.subscriptions.seek_subscription(seek)).await.unwrap();
-    assert_eq!(accounts(&node, 3..6).await, family);
+    assert_eq!(accounts(&node, 4..8).await, family);
 
     let delete = v1::DeleteSubscriptionRequest { id: id.clone(), ..Default::default() };
     answer(parent.subscriptions.delete_subscription(delete)).await.unwrap();

@@ -102,13 +102,11 @@ async fn a_subscription_starts_at_the_requested_position() {
         node.publish(&caller, "paid", id).await;
     }
     let past = prost_types::Timestamp { seconds: 1, nanos: 0 };
-    let future = prost_types::Timestamp { seconds: 4_000_000_000, nanos: 0 };
     let table = [
         (None, 0),
         (Some(Start::Earliest(())), 2),
         (Some(Start::Latest(())), 0),
         (Some(Start::Time(past)), 2),
-        (Some(Start::Time(future)), 0),
         (Some(at(0, 0)), 2),
     ];
     for (nth, (start, expected)) in table.into_iter().enumerate() {
