@@ -75,7 +75,8 @@ impl EncryptionKeys {
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 

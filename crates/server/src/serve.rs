@@ -61,6 +61,11 @@ pub(crate) async fn run(command: ServeCommand) -> anyhow::Result<()> {
     let hangups = hangup::hangups();
     private_files::restrict_umask();
     telemetry::install(&config.telemetry)?;
+    if config.node.encryption_keys()?.is_empty() {
+        tracing::warn!(
+            "no key of encryption is given: secrets of sinks and auth tokens are on disk in clear; set node.encryption_keys_file"
+        );
+    }
     let founders = config.cluster.founders()?;
     if founders.is_none() {
         data_directory::check_founded(&config)?;
