@@ -1,7 +1,8 @@
 //! The delivery log: which attempts are kept. Pure.
 //!
-//! Every failure is kept, and ten deliveries a second of each subscription, while the account's budget lasts. An attempt that is not
-//! kept is counted in the next record of its subscription.
+//! Every failure is kept, and ten deliveries a second of each subscription, while the account's budget lasts. Of a request with more
+//! deliveries than that, one is kept: the others have the same status and time. An attempt that is not kept is counted in the next record
+//! of its subscription.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -174,11 +175,15 @@ impl AttemptBuffer {
         if sample.second < request.time.0 / 1000 {
             (sample.second, sample.deliveries) = (request.time.0 / 1000, 0);
         }
+        let is_large = request.events.len() > DELIVERIES_PER_SECOND as usize;
+        let mut has_sample = false;
         for (delivery, outcome) in request.events.iter().zip(request.outcomes) {
             let is_kept = match outcome {
                 Outcome::Withheld => continue,
+                Outcome::Delivered { .. } if is_large && has_sample => false,
                 // Half of the budget and of the buffer is left to failures.
                 Outcome::Delivered { .. } => {
+                    has_sample = true;
                     sample.deliveries = sample.deliveries.saturating_add(1);
                     sample.deliveries <= DELIVERIES_PER_SECOND
                         && *ahead < burst / 2
@@ -241,8 +246,18 @@ pub(crate) mod tests {
         Outcome::Rejected { why: Failure::new(Failure::HTTP_STATUS, "no") }
     }
 
-    /// The counts of omitted attempts in the records that are kept of a hundred.
+    /// The counts of omitted attempts in the records that are kept of a hundred, in requests of ten.
     fn kept(buffer: &mut AttemptBuffer, account: u8, time_ms: u64, outcome: Outcome) -> Vec<u64> {
+        kept_of_requests(buffer, route(account), time_ms, &vec![outcome; 10])
+    }
+
+    /// The same of ten requests with these outcomes.
+    fn kept_of_requests(
+        buffer: &mut AttemptBuffer,
+        route: DeliveryRoute,
+        time_ms: u64,
+        outcomes: &[Outcome],
+    ) -> Vec<u64> {
         let (bytes, time) = (b"\x0a\x011\x12\x01/\x1a\x031.0\x22\x01t".as_slice().into(), Timestamp(time_ms));
         let event = Delivery {
             bytes,
@@ -252,8 +267,10 @@ pub(crate) mod tests {
             append_time: time,
             dataschema: None,
         };
-        let (events, outcomes) = (&vec![event; 100], &vec![outcome; 100]);
-        buffer.add(&SinkRequest { route: route(account), time, duration: Duration::ZERO, events, outcomes });
+        let events = &vec![event; outcomes.len()];
+        (0..10).for_each(|_| {
+            buffer.add(&SinkRequest { route, time, duration: Duration::ZERO, events, outcomes })
+        });
         let records = buffer.take(time, Duration::ZERO).into_values().flatten();
         records.map(|(_, bytes)| record::decode::<AttemptRecord>(&bytes).unwrap().omitted).collect()
     }
@@ -266,6 +283,7 @@ pub(crate) mod tests {
         assert!(kept(buffer, 1, 999, Outcome::OK).is_empty());
         assert!(kept(buffer, 1, 999, Outcome::Withheld).is_empty());
         assert_eq!(kept(buffer, 1, 1000, Outcome::OK)[..2], [190, 0]);
+        assert_eq!(kept_of_requests(buffer, route(2), 0, &vec![Outcome::OK; 100])[..3], [0, 99, 99]);
     }
 
     #[test]

@@ -145,4 +145,4 @@ async fn offsets_within(
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

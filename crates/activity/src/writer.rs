@@ -174,3 +174,69 @@ fn batches_of(
         (!batch.is_empty()).then(|| batch.finish())
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use fanfare_catalog::{CatalogOptions, ViewStorage};
+    use fanfare_cluster::{AppendForwarder, Location, RemoteAppend};
+    use fanfare_environment::ManualClock;
+    use fanfare_model::{BrokerId, Offset};
+    use fanfare_partition::Appended;
+    use futures_util::future::BoxFuture;
+    use parking_lot::Mutex;
+    use tokio::sync::watch;
+
+    use super::*;
+    use crate::{
+        AttemptBudget, ErrorCode,
+        attempts::tests::route,
+        reader::tests::{host, open},
+    };
+
+    /// A leader that refuses as it is told, the last refusal first, and then takes everything.
+    struct FailingLeader {
+        refusals: Mutex<Vec<AppendError>>,
+        sent: Mutex<Vec<RecordBatch>>,
+    }
+
+    impl AppendForwarder for FailingLeader {
+        fn append(&self, append: RemoteAppend) -> BoxFuture<'static, Result<Appended, AppendError>> {
+            self.sent.lock().push(append.batch);
+            let appended = Appended { base: Offset(0), duplicates: Vec::new(), conflicts: Vec::new() };
+            Box::pin(std::future::ready(self.refusals.lock().pop().map_or(Ok(appended), Err)))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_record_is_sent_again_with_its_identity_while_a_retry_may_help() {
+        let (host, partition) = (host(Arc::new(ManualClock::at(1_000))), ErrorRecord::PARTITION);
+        let catalog =
+            Catalog::open(&host, ViewStorage::Memory(Default::default()), CatalogOptions::default())
+                .await
+                .unwrap();
+        let remote = Location::Remote { leader: BrokerId(2), address: String::new() };
+        let locations = [(AttemptRecord::PARTITION, Location::Local(open(&host).await)), (partition, remote)];
+        let locations = watch::Sender::new(Arc::new(locations.into()));
+        let passing =
+            vec![AppendError::NotLeader { partition, leader: None }, AppendError::Unknown { partition }];
+        let lasting = vec![AppendError::Damaged { partition, offsets: Offset(0)..Offset(1) }];
+        for (refusals, sends) in [(passing, 3), (lasting, 1)] {
+            let leader = Arc::new(FailingLeader { refusals: refusals.into(), sent: Mutex::default() });
+            let writer = ActivityWriter {
+                recorder: Recorder::new(AttemptBudget { bytes: 0, period_ms: 1 }),
+                catalog: catalog.clone(),
+                directory: Directory::new(locations.subscribe(), leader.clone()),
+                environment: host.environment().clone(),
+            };
+            writer.recorder.error(route(1), ErrorCode::GIVEN_UP, "refused", None, Timestamp(1_000));
+            let mut unwritten = Vec::new();
+            for _ in 0..5 {
+                writer.write_recorded(INTERVAL, &mut unwritten).await;
+            }
+            let sent = leader.sent.lock();
+            assert_eq!(*sent, vec![sent[0].clone(); sends]);
+        }
+    }
+}

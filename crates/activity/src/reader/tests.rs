@@ -23,7 +23,7 @@ use crate::{
 const DEADLINE: Duration = Duration::from_secs(60);
 const FIRST_MS: u64 = 1_000_000;
 
-async fn open(clock: Arc<ManualClock>) -> Partition {
+pub(crate) fn host(clock: Arc<ManualClock>) -> Host {
     let environment = Environment::system().with_clock(clock);
     let options = StoreOptions {
         segment_bytes: 1 << 20,
@@ -42,7 +42,11 @@ async fn open(clock: Arc<ManualClock>) -> Partition {
         fatal,
     )
     .unwrap();
-    let host = Host::without_peers(store, environment);
+    Host::without_peers(store, environment)
+}
+
+/// The partition of the delivery log.
+pub(crate) async fn open(host: &Host) -> Partition {
     let options = PartitionOptions {
         retention_ms: 1 << 40,
         retention_bytes: 1 << 30,
@@ -57,8 +61,8 @@ async fn open(clock: Arc<ManualClock>) -> Partition {
         MemoryLimits { dedup_bytes_max: 1 << 20, queue_bytes_max: 8 << 20, read_cache_bytes_max: 1 << 20 },
         1,
     );
-    let alone = PartitionReplica::alone(AttemptRecord::PARTITION, ReplicaId(1), &host);
-    let partition = Partition::open(alone, &host, options, &budgets, TaskTracker::new()).await.unwrap();
+    let alone = PartitionReplica::alone(AttemptRecord::PARTITION, ReplicaId(1), host);
+    let partition = Partition::open(alone, host, options, &budgets, TaskTracker::new()).await.unwrap();
     timeout(DEADLINE, partition.role().wait_for(|role| matches!(role, Role::Leader { .. })))
         .await
         .unwrap()
@@ -97,7 +101,7 @@ fn attempt(id: &str, second: u64, owner: u8, outcome: AttemptOutcome) -> Attempt
 /// A large delivery of the first route in each of 80 seconds, and a few other attempts.
 async fn filled() -> Partition {
     let clock = Arc::new(ManualClock::at(FIRST_MS));
-    let partition = open(clock.clone()).await;
+    let partition = open(&host(clock.clone())).await;
     for second in 0..80 {
         clock.advance_ms(at(second).0 - clock.unix_ms());
         let large = AttemptRecord {
