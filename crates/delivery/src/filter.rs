@@ -76,7 +76,9 @@ impl Filter {
         Self::from_record(record, |event_type, version| {
             let (schema_id, document) = pinned_document(account, event_type, version)?;
             let mut pin = SchemaPin::new(schema_id, version, document.clone(), cache.clone());
-            pin.spans_accounts = subscription.includes_subaccounts;
+            // Before its last change, the type may have had no schema, and its events any `dataschema`.
+            let changed = account.event_type(event_type)?.updated;
+            pin.validated_after = (!subscription.includes_subaccounts).then_some(changed);
             Some(Arc::new(pin))
         })
     }

@@ -513,15 +513,6 @@ fn busy(message: &str) -> Answer {
 
 /// A CloudEvent with JSON text as its data; its id is `number`.
 fn event(event_type: &str, key: &str, number: usize, data: &str) -> Vec<u8> {
-    let field = |number: u8, bytes: &[u8]| {
-        assert!(bytes.len() < 128, "tests are short");
-        let mut field = vec![number << 3 | 2, u8::try_from(bytes.len()).unwrap()];
-        field.extend_from_slice(bytes);
-        field
-    };
-    let text = |text: &str| field(3, text.as_bytes());
-    let attribute =
-        |name: &str, value: &str| field(5, &[field(1, name.as_bytes()), field(2, &text(value))].concat());
     [
         field(1, number.to_string().as_bytes()),
         field(2, b"/test"),
@@ -531,6 +522,15 @@ fn event(event_type: &str, key: &str, number: usize, data: &str) -> Vec<u8> {
         field(7, data.as_bytes()),
     ]
     .concat()
+}
+
+fn attribute(name: &str, value: &str) -> Vec<u8> {
+    field(5, &[field(1, name.as_bytes()), field(2, &field(3, value.as_bytes()))].concat())
+}
+
+fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
+    assert!(bytes.len() < 128, "tests are short");
+    [&[number << 3 | 2, u8::try_from(bytes.len()).unwrap()], bytes].concat()
 }
 
 fn number(delivered: &Delivered) -> usize {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use fanfare_catalog::json_schema::{SchemaCache, dataschema_uri, parse_dataschema};
-use fanfare_model::{Event, is_json_content};
+use fanfare_model::{Event, Timestamp, is_json_content};
 
 /// The schema version at which a subscription receives one event type.
 #[derive(Debug)]
@@ -13,14 +13,15 @@ pub struct SchemaPin {
     uri: Arc<str>,
     document: Arc<str>,
     cache: Arc<SchemaCache>,
-    /// Events may come from other accounts, in which the same name may stand for another schema.
-    pub(super) spans_accounts: bool,
+    /// Events appended after this were validated by the version that they name. None where events may come from other accounts, in
+    /// which the same name may stand for another schema.
+    pub(super) validated_after: Option<Timestamp>,
 }
 
 impl SchemaPin {
     pub(crate) fn new(schema_id: &str, version: u32, document: Arc<str>, cache: Arc<SchemaCache>) -> Self {
         let uri = dataschema_uri(schema_id, version).into();
-        Self { schema_id: schema_id.to_owned(), version, uri, document, cache, spans_accounts: false }
+        Self { schema_id: schema_id.to_owned(), version, uri, document, cache, validated_after: None }
     }
 
     /// True if the pin was made of this document. Documents are shared, so that a comparison of pointers suffices.
@@ -33,10 +34,11 @@ impl SchemaPin {
     ///
     /// # Errors
     /// One line that names the JSON pointer, if the data is not valid against this version.
-    pub(crate) fn check(&self, bytes: &[u8]) -> Result<Option<Arc<str>>, String> {
+    pub(crate) fn check(&self, bytes: &[u8], append_time: Timestamp) -> Result<Option<Arc<str>>, String> {
         let event = Event::parse(bytes).map_err(|error| error.to_string())?;
         let declared = event.text_attribute("dataschema").and_then(parse_dataschema);
-        if !self.spans_accounts && declared == Some((self.schema_id.as_str(), self.version)) {
+        let is_validated = self.validated_after.is_some_and(|after| append_time > after);
+        if is_validated && declared == Some((self.schema_id.as_str(), self.version)) {
             return Ok(None);
         }
         // Published while its type had no schema: the receiver would get another form than the schema describes.

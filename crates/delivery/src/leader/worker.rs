@@ -285,10 +285,9 @@ impl Worker {
             }
             Action::CheckSchemas(events) => {
                 // Outside of the lock: validation takes long, and the fan-out must not wait for one subscription.
-                let checked = events.iter().map(|event| CheckedEvent {
-                    offset: event.offset,
-                    schema: event.schema.checked(&event.bytes),
-                });
+                let checked = events
+                    .iter()
+                    .map(|event| CheckedEvent { offset: event.offset, schema: event.checked_schema() });
                 let checked = checked.collect();
                 self.on(SubscriptionEvent::SchemasChecked(checked));
                 return true;

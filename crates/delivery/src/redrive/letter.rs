@@ -91,7 +91,7 @@ impl LetterSender<'_> {
             Filter::new(&FilterRecord::of(subscription), subscription, account, &self.context.schemas);
         let event_type = Event::type_of(&letter.event).unwrap_or_default();
         let pin = filter.match_type(event_type).flatten();
-        let dataschema = match pin.map(|pin| pin.check(&letter.event)).transpose() {
+        let dataschema = match pin.map(|pin| pin.check(&letter.event, letter.append_time)).transpose() {
             Ok(dataschema) => dataschema.flatten(),
             Err(why) => return Some(Err(why)),
         };

@@ -26,6 +26,20 @@ impl BufferedEvent {
     pub(super) fn summary(&self) -> EventSummary {
         EventSummary { key: self.key, append_time: self.append_time }
     }
+
+    /// The result of its [`SchemaCheck`]. Costly: validates the event's data.
+    pub(crate) fn checked_schema(&self) -> SchemaCheck {
+        match &self.schema {
+            SchemaCheck::Unchecked(None) => SchemaCheck::Passed(None),
+            SchemaCheck::Unchecked(Some(pin)) => match pin.check(&self.bytes, self.append_time) {
+                Ok(dataschema) => SchemaCheck::Passed(dataschema),
+                Err(detail) => SchemaCheck::Failed(detail.into()),
+            },
+            SchemaCheck::Passed(_) | SchemaCheck::Failed(_) | SchemaCheck::DeadLettered(_) => {
+                self.schema.clone()
+            }
+        }
+    }
 }
 
 /// State of the check against the schema version that the subscription pins.
@@ -50,19 +64,6 @@ impl SchemaCheck {
     /// As [`Self::of`], of an event that may have a dead letter.
     pub(crate) fn of_inherited(pin: Option<Arc<SchemaPin>>) -> Self {
         Self::Unchecked(pin)
-    }
-
-    /// The result of the check of an event with these bytes. Costly: validates the event's data.
-    #[must_use]
-    pub(crate) fn checked(&self, bytes: &[u8]) -> Self {
-        match self {
-            Self::Unchecked(None) => Self::Passed(None),
-            Self::Unchecked(Some(pin)) => match pin.check(bytes) {
-                Ok(dataschema) => Self::Passed(dataschema),
-                Err(detail) => Self::Failed(detail.into()),
-            },
-            Self::Passed(_) | Self::Failed(_) | Self::DeadLettered(_) => self.clone(),
-        }
     }
 }
 

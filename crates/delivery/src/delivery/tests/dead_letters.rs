@@ -129,6 +129,20 @@ async fn pinned_subscription_gets_valid_events_with_the_version_and_dead_letters
     assert_eq!(letters[0].attempts, 0);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_version_that_an_event_named_before_its_type_had_a_schema_is_not_believed() {
+    let world = World::new().await;
+    let claim = attribute("dataschema", "urn:fanfare:schema:order:1");
+    world.append(vec![[event("order", "a", 0, "{}"), claim].concat()]).await;
+    world.machine.clock.advance_ms(1_000);
+    world.catalog.create_schema(world.tenant(), "order", "", r#"{"type":"integer"}"#).await.unwrap();
+    world.create_type("order", Some("order")).await;
+    let mut new = subscription(&*world.create_sink("pinned").await, &["order"]);
+    new.types[0].schema_version = Some(1);
+    let pinned = world.catalog.create_subscription(world.tenant(), new, StartAt::Earliest).await.unwrap();
+    assert_eq!(world.settled(&pinned, 1).await.reasons, BTreeMap::from([("schema_version", 1)]));
+}
+
 pub(super) fn record<'a>(subscription: &Subscription, offset: u64, event: &'a [u8]) -> DeadLetterRecord<'a> {
     let Subscription { id, epoch, .. } = *subscription;
     DeadLetterRecord {

@@ -128,9 +128,10 @@ pub(super) async fn check_inherited(
     events: Vec<BufferedEvent>,
 ) -> Completion {
     let mut checked = Vec::with_capacity(events.len());
-    for BufferedEvent { offset, bytes, schema, .. } in events {
+    for event in events {
+        let offset = event.offset;
         let written = written_reason(&context, &subscription, offset).await;
-        let schema = written.map_or_else(|| schema.checked(&bytes), SchemaCheck::DeadLettered);
+        let schema = written.map_or_else(|| event.checked_schema(), SchemaCheck::DeadLettered);
         checked.push(CheckedEvent { offset, schema });
     }
     Completion::Checked(checked)
@@ -173,7 +174,7 @@ fn letter_key(context: &LeaderContext, subscription: &Subscription, offset: Offs
 /// Checks the schemas of events that were read, outside of the lock.
 pub(super) fn read_event(mut result: ReadResult) -> SubscriptionEvent {
     for event in result.events_mut() {
-        event.schema = event.schema.checked(&event.bytes);
+        event.schema = event.checked_schema();
     }
     match result {
         ReadResult::Reloaded(events) => SubscriptionEvent::EventsReloaded(events),
