@@ -12,6 +12,7 @@ mod advance;
 mod alarms;
 mod fan_out;
 mod reconcile;
+mod restored_times;
 mod retention;
 
 use std::{
@@ -138,6 +139,7 @@ impl PartitionLeader {
             leader.add_subscription(attachment)?;
         }
         leader.take_catalog();
+        restored_times::spawn(&leader.context);
         Ok(leader)
     }
 

@@ -252,8 +252,11 @@ fn oldest_pending(partition: &Partition, subscription: SubscriptionId) -> Option
 }
 
 async fn time_at_cursor(partition: &Partition, subscription: SubscriptionId) -> Option<Timestamp> {
-    let oldest = oldest_pending(partition, subscription)?;
-    let chunk = partition.read(oldest, AccountFilter::All, 1).await.ok()?;
+    append_time_at(partition, oldest_pending(partition, subscription)?).await
+}
+
+pub(crate) async fn append_time_at(partition: &Partition, offset: Offset) -> Option<Timestamp> {
+    let chunk = partition.read(offset, AccountFilter::All, 1).await.ok()?;
     Some(chunk.batches.first()?.events().next()?.append_time)
 }
 

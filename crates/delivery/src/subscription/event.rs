@@ -59,6 +59,11 @@ pub(crate) enum SubscriptionEvent {
     SinkEnds(Option<Offset>),
     /// Retention wants everything below the offset settled: unsettled events become dead letters.
     ExpireBelow(Offset),
+    /// The time of the oldest unsettled event, which an earlier leader had matched.
+    OldestRead {
+        offset: Offset,
+        append_time: Timestamp,
+    },
     /// The subscription is deleted: nothing starts any more.
     Detached,
     /// The progress proposed last is applied.
@@ -89,6 +94,7 @@ impl SubscriptionEvent {
             | Self::SinkChanged
             | Self::SinkEnds(_)
             | Self::ExpireBelow(_)
+            | Self::OldestRead { .. }
             | Self::Detached
             | Self::Advanced
             | Self::Tick => false,

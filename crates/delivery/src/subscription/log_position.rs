@@ -23,6 +23,8 @@ pub(super) struct LogPosition {
     pub(super) lacks_memory: bool,
     /// Events from here on are for another sink, and stay in the log until all before them are settled.
     pub(super) sink_end: Option<Offset>,
+    /// An event of the restored record, and its append time.
+    pub(super) oldest_read: Option<(Offset, Timestamp)>,
 }
 
 /// The position of a subscription that only waits for the fan-out.
@@ -63,6 +65,7 @@ impl From<IdlePosition> for LogPosition {
             read_retry_at_ms: 0,
             lacks_memory: false,
             sink_end: None,
+            oldest_read: None,
         }
     }
 }
@@ -97,6 +100,7 @@ impl LogPosition {
             read_retry_at_ms: 0,
             lacks_memory: false,
             sink_end: None,
+            oldest_read: None,
         }
     }
 
@@ -111,6 +115,7 @@ impl LogPosition {
                 read_retry_at_ms: _,
                 lacks_memory: false,
                 sink_end: None,
+                oldest_read: _,
             } => Some(IdlePosition { live_from: from, fan_out_counts_from }),
             _ => None,
         }

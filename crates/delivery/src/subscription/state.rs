@@ -194,6 +194,9 @@ impl SubscriptionState {
                 self.position.sink_end = end;
                 actions.run_worker |= self.is_lagging();
             }
+            SubscriptionEvent::OldestRead { offset, append_time } => {
+                self.position.oldest_read = Some((offset, append_time))
+            }
             SubscriptionEvent::ExpireBelow(below) => {
                 self.expire_below = self.expire_below.max(below);
                 actions.run_worker = true;
@@ -275,7 +278,8 @@ impl SubscriptionState {
         }
         let of_window = self.window.oldest_append_time();
         let others = [self.parked_keys.oldest_append_time(), self.position.oldest_append_time()];
-        others.into_iter().chain([of_window]).flatten().min()
+        let read = self.position.oldest_read.filter(|(offset, _)| self.low_water() == Some(*offset));
+        others.into_iter().chain([of_window, read.map(|(_, time)| time)]).flatten().min()
     }
 
     fn on_matched(&mut self, event: BufferedEvent, inputs: &Inputs<'_>, actions: &mut Actions) {

@@ -102,6 +102,19 @@ async fn no_request_goes_before_the_time_that_the_sink_named_be_it_after_a_resta
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn time_to_loss_of_a_paused_subscription_is_known_after_a_restart() {
+    let world = World::new().await;
+    let orders = world.subscribe("orders", &["order"]).await;
+    world.catalog.set_paused(world.tenant(), orders.id, true).await.unwrap();
+    world.delivery.reconciled(orders.account, orders.id).await.unwrap();
+    world.publish("order", &KEYS, 0..5).await;
+    let before = world.stats_when(&orders, |stats| stats.pending == 5).await.times.oldest_pending;
+    let world = world.restart().await;
+    let after = world.stats_when(&orders, |stats| stats.times.first_loss.is_some()).await;
+    assert_eq!((after.times.oldest_pending, after.pending), (before, 5));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn parked_key_and_its_attempts_survive_a_crash() {
     let mut setup = Setup::default();
     setup.delivery.retry.attempts_max = None;

@@ -1,0 +1,42 @@
+//! Finds the age of backlogs that a leadership inherits and does not read: their subscriptions are paused, or their sinks held.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::sleep;
+
+use super::LeaderContext;
+use crate::{
+    stats::append_time_at,
+    subscription::{Subscription, event::SubscriptionEvent},
+};
+
+/// Time in which workers read most backlogs themselves.
+const HEAD_START: Duration = Duration::from_secs(1);
+
+/// Reads in a task of the leadership. A log that cannot be read gives no time.
+pub(super) fn spawn(context: &Arc<LeaderContext>) {
+    let has_backlog = |subscription: &&Arc<Subscription>| subscription.lock().machine.low_water().is_some();
+    let restored: Vec<_> = context.subscriptions().iter().filter(has_backlog).cloned().collect();
+    if !restored.is_empty() {
+        context
+            .tasks
+            .spawn(context.cancel.clone().run_until_cancelled_owned(read(context.clone(), restored)));
+    }
+}
+
+async fn read(context: Arc<LeaderContext>, restored: Vec<Arc<Subscription>>) {
+    sleep(HEAD_START).await;
+    for subscription in restored {
+        let unread = {
+            let machine = &subscription.lock().machine;
+            machine.low_water().filter(|_| !machine.is_active() || machine.oldest_append_time().is_none())
+        };
+        if let Some(offset) = unread
+            && let Some(append_time) = append_time_at(&context.partition, offset).await
+        {
+            context.update(&subscription, |machine, inputs, actions| {
+                machine.on(SubscriptionEvent::OldestRead { offset, append_time }, inputs, actions);
+            });
+        }
+    }
+}
