@@ -19,13 +19,7 @@ mod counters;
 mod cursor;
 mod outcome;
 
-use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use fanfare_activity::DeliveryRoute;
 use fanfare_model::{AccountId, Offset, SubscriptionId};
@@ -53,9 +47,6 @@ pub(crate) struct Subscription {
     pub(crate) epoch: u64,
     /// Wakes the worker.
     pub(crate) wake: Notify,
-    /// Events whose dead letters are still looked for.
-    letter_looks: AtomicUsize,
-    uncertain_letters: Mutex<BTreeSet<Offset>>,
     locked: Mutex<Locked>,
 }
 
@@ -68,9 +59,17 @@ pub(crate) struct Locked {
     pub(crate) sink: Option<Arc<OpenSink>>,
     pub(crate) worker_runs: bool,
     parked_key_room: ParkedKeyRoom,
+    /// Events whose dead letters are still looked for.
+    letter_looks: u32,
+    /// Boxed, since nearly every subscription has none.
+    uncertain_letters: Option<Box<UncertainLetters>>,
     /// The subscription is in the leader's progress queue.
     pub(crate) progress_queued: bool,
 }
+
+/// Events whose dead letters may have been written.
+#[derive(Default)]
+struct UncertainLetters(BTreeSet<Offset>);
 
 impl Subscription {
     pub(crate) fn new(
@@ -80,8 +79,7 @@ impl Subscription {
         machine: SubscriptionState,
         attached_filters: AttachedFilters,
     ) -> Arc<Self> {
-        let letter_looks =
-            AtomicUsize::new(LETTER_LOOKS * (machine.options.window_events + machine.parked_keys()));
+        let letter_looks = LETTER_LOOKS * (machine.options.window_events + machine.parked_keys());
         let mut locked = Locked {
             machine: MachineSlot::Awake(Box::new(machine)),
             attached_filters,
@@ -89,38 +87,32 @@ impl Subscription {
             sink: None,
             worker_runs: false,
             parked_key_room: memory.parked_key_room(),
+            letter_looks: u32::try_from(letter_looks).unwrap_or(u32::MAX),
+            uncertain_letters: None,
             progress_queued: false,
         };
         locked.rest();
         let account = memory.account;
-        Arc::new(Self {
-            id,
-            account,
-            epoch,
-            wake: Notify::new(),
-            letter_looks,
-            uncertain_letters: Mutex::default(),
-            locked: Mutex::new(locked),
-        })
+        Arc::new(Self { id, account, epoch, wake: Notify::new(), locked: Mutex::new(locked) })
     }
 
     /// An earlier leader wrote dead letters without replicating that only for events of its window, those that it took in
     /// since its last advance among them, and for the first events of parked keys: no backlog of millions is looked up,
     /// and no event again and again.
     pub(crate) fn take_letter_look(&self) -> bool {
-        let left = |looks: usize| looks.checked_sub(1);
-        self.letter_looks.fetch_update(Ordering::Relaxed, Ordering::Relaxed, left).is_ok()
+        let looks = &mut self.lock().letter_looks;
+        std::mem::replace(looks, looks.saturating_sub(1)) > 0
     }
 
     /// The dead letter of an event may have been written: nobody has answered.
     pub(crate) fn add_uncertain_letter(&self, offset: Offset) {
-        self.uncertain_letters.lock().insert(offset);
+        self.lock().uncertain_letters.get_or_insert_default().0.insert(offset);
     }
 
     /// True once for an event whose dead letter may have been written. The caller looks for the letter: by the time of a
     /// repeat, the stream may have forgotten the letter's identity.
     pub(crate) fn take_uncertain_letter(&self, offset: Offset) -> bool {
-        self.uncertain_letters.lock().remove(&offset)
+        self.lock().uncertain_letters.as_mut().is_some_and(|letters| letters.0.remove(&offset))
     }
 
     /// # Panics

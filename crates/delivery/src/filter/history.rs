@@ -12,10 +12,9 @@ use super::{Filter, FilterRecord, FilterRecordError};
 /// nothing pending and has not read on yet.
 const FILTERS_MAX: usize = 64;
 
-/// The filters of an attachment that are still needed, and the revision of the newest.
+/// The filters of an attachment that are still needed.
 #[derive(Debug)]
 pub(crate) struct AttachedFilters {
-    revision: u64,
     /// Ascending; each is in effect from its offset to the next one's. Never empty. Encoded, and mostly shared with the partition.
     spans: Arc<[AttachedFilter]>,
 }
@@ -27,7 +26,7 @@ impl AttachedFilters {
         for attached in attachment.filters.iter() {
             FilterRecord::decode(&attached.filter)?;
         }
-        Ok(Self { revision: attachment.filter_revision(), spans: attachment.filters.clone() })
+        Ok(Self { spans: attachment.filters.clone() })
     }
 
     fn records(&self) -> impl Iterator<Item = (Offset, FilterRecord)> {
@@ -51,7 +50,6 @@ impl AttachedFilters {
         let spans = Vec::from_iter(earlier.chain(next.spans.iter()).cloned());
         let passed = spans[1..].partition_point(|span| span.from <= oldest_needed);
         self.spans = spans[passed.max(spans.len().saturating_sub(FILTERS_MAX))..].into();
-        self.revision = next.revision;
         Ok(())
     }
 
@@ -74,8 +72,9 @@ impl AttachedFilters {
         (sink, spans.find(|(_, record)| sink_of(record) != sink).map(|(from, _)| from))
     }
 
+    /// Revision of the newest filter.
     pub(crate) fn revision(&self) -> u64 {
-        self.revision
+        self.spans.last().expect("an attachment has a filter").revision
     }
 }
 
@@ -99,7 +98,7 @@ impl FilterHistory {
             .records()
             .map(|(from, record)| (from, Filter::new(&record, subscription, account, cache)));
         Self {
-            revision: attached.revision,
+            revision: attached.revision(),
             spans: spans.collect(),
             includes_subaccounts: subscription.includes_subaccounts,
         }
@@ -107,7 +106,7 @@ impl FilterHistory {
 
     /// True if [`Self::new`] would give the same filters.
     pub(crate) fn is_current(&self, attached: &AttachedFilters, account: &AccountView) -> bool {
-        self.revision == attached.revision
+        self.revision == attached.revision()
             && self.spans.len() == attached.spans.len()
             && self.spans.iter().zip(attached.records()).all(|((own_from, filter), (from, record))| {
                 *own_from == from && filter.has_pins_of(&record, account)

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use fanfare_activity::ErrorCode;
 use fanfare_model::SubscriptionId;
-use fanfare_partition::Outcome;
 
 use super::LeaderContext;
 
@@ -27,7 +26,10 @@ impl LossAlarms {
         let mut raised = BTreeMap::new();
         for subscription in context.subscriptions().iter() {
             let locked = subscription.lock();
-            let counters = locked.machine.counters();
+            if locked.machine.awake().is_none() && locked.machine.expired() == 0 {
+                continue;
+            }
+            let (counters, expired) = (locked.machine.counters(), locked.machine.expired());
             let route = locked.sink.as_ref().map(|sink| subscription.route(sink));
             let oldest = locked.machine.oldest_append_time();
             drop(locked);
@@ -59,9 +61,6 @@ impl LossAlarms {
                     ),
                 );
             }
-            let expired =
-                counters.settled.iter().filter(|(outcome, _)| matches!(outcome, Outcome::Expired(_)));
-            let expired = expired.map(|(_, count)| count).sum();
             // The first look finds those of earlier leaders.
             if self.0.is_some() && expired > before.expired {
                 tell(ErrorCode::EXPIRED, format!("{expired} events have expired without a dead letter"));

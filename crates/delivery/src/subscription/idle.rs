@@ -62,6 +62,16 @@ impl MachineSlot {
         }
     }
 
+    /// Events that expired without a dead letter. Copies nothing of an idle subscription.
+    pub(crate) fn expired(&self) -> u64 {
+        let expired =
+            |(outcome, count): (Outcome, u64)| if matches!(outcome, Outcome::Expired(_)) { count } else { 0 };
+        match self {
+            Self::Idle(idle) => idle.settled.iter().copied().map(expired).sum(),
+            Self::Awake(machine) => machine.counters().settled.into_iter().map(expired).sum(),
+        }
+    }
+
     pub(crate) fn is_detached(&self) -> bool {
         self.mode() == Mode::Detached
     }

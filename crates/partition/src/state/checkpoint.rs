@@ -34,10 +34,13 @@ use crate::{
 const VERSION: u16 = 5;
 /// Oldest version that is read.
 const VERSION_MIN: u16 = 4;
+/// An idle subscription with one event type.
+const LEDGER_BYTES_USUAL: usize = 144;
 
 impl PartitionState {
     pub(crate) fn checkpoint(&self) -> Vec<u8> {
-        let mut out = Writer::new();
+        // A buffer that doubles would leave as much garbage as the checkpoint has bytes.
+        let mut out = Writer::with_capacity(self.ledgers.len() * LEDGER_BYTES_USUAL);
         out.u16(VERSION)
             .u8(self.retained.stream().number())
             .u64(self.log_start.0)

@@ -26,7 +26,7 @@ pub(crate) fn attachment(spans: &[(u64, &str)]) -> Attachment {
 fn history(attached: &AttachedFilters) -> FilterHistory {
     let spans = attached.records();
     let spans = spans.map(|(from, record)| (from, Filter::from_record(&record, |_, _| None)));
-    FilterHistory { revision: attached.revision, spans: spans.collect(), includes_subaccounts: false }
+    FilterHistory { revision: attached.revision(), spans: spans.collect(), includes_subaccounts: false }
 }
 
 /// Those of the types "a" to "f" that are matched at each offset.
@@ -140,7 +140,6 @@ fn history_is_current_until_a_pinned_schema_changes() {
     let cache = Arc::new(SchemaCache::new(1 << 20));
     let record = FilterRecord::from_iter([("order".to_owned(), Some(1))]);
     let attached = AttachedFilters {
-        revision: 1,
         spans: [AttachedFilter { from: Offset::ZERO, revision: 1, filter: record.encode() }].into(),
     };
     let mut account = account();
