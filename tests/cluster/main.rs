@@ -3,6 +3,7 @@
 mod activity;
 mod poison;
 mod routing;
+mod sink_limits;
 
 use std::{fs, path::Path, process::Command, time::Duration};
 

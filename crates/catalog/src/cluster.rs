@@ -6,8 +6,8 @@ use fanfare_model::{AccountId, BrokerId, PartitionId, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The newest format version that this program reads and writes. Version 2 added the delivery, error and audit logs, version 3 the
-/// commands of version 9, the limit of subaccounts, and their names within a family.
-pub const FORMAT_VERSION: u32 = 3;
+/// commands of version 9, the limit of subaccounts, and their names within a family, version 4 the leases of sinks.
+pub const FORMAT_VERSION: u32 = 4;
 
 /// Brokers, replicas and settings at one revision.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

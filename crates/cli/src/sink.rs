@@ -130,10 +130,10 @@ pub struct SegmentArguments {
 #[derive(Args, Clone, Copy, Debug, Default)]
 #[group(skip)]
 struct DeliveryArguments {
-    /// Most requests at once from a node, 1 to 1024; the node's own limit holds, too
+    /// Most requests at once, 1 to 1024; the node's own limit holds, too
     #[arg(long, value_name = "COUNT")]
     concurrency_max: Option<u32>,
-    /// Most requests a second from a node, 1 to 100000 [default: no limit]
+    /// Most requests a second, 1 to 100000 [default: no limit]
     #[arg(long, value_name = "COUNT")]
     requests_per_second_max: Option<u32>,
     /// Most time before a failed event is tried again, 100 to 3600000 [default: the node's]

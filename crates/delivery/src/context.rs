@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     DeliveryOptions, catch_up_limiter::CatchUpLimiter, dead_letters::DeadLetterStream,
-    memory_budget::MemoryBudget, sink_pool::SinkPool,
+    memory_budget::MemoryBudget, sink_permit::SinkAdmission, sink_pool::SinkPool,
 };
 
 pub(crate) struct DeliveryContext {
@@ -37,6 +37,7 @@ pub(crate) struct DeliveryContext {
 pub(crate) struct SharedLimits {
     pub(crate) catch_up: Arc<CatchUpLimiter>,
     pub(crate) memory: MemoryBudget,
+    pub(crate) sinks: SinkAdmission,
 }
 
 /// How often what is not driven by events is looked at.

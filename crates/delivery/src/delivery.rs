@@ -27,6 +27,8 @@ use crate::{
     memory_budget::MemoryBudget,
     metrics::{DeliveryMetrics, SubscriptionBacklog},
     partitions::{PartitionTasks, RESTART_MAX, Slots},
+    sink_lease::LeaseHolder,
+    sink_permit::SinkAdmission,
     sink_pool::SinkPool,
     stats::SubscriptionStats,
 };
@@ -90,17 +92,23 @@ impl Delivery {
         intervals: Intervals,
     ) -> Self {
         let DeliveryParts { catalog, directory, sinks, recorder, environment } = parts;
-        let options = Arc::new(options);
+        let (options, seed) = (Arc::new(options), environment.random().next_u64());
+        let leases = LeaseHolder::new(seed);
+        let admission = SinkAdmission { catalog: catalog.clone(), directory: directory.clone(), leases };
         let context = Arc::new(DeliveryContext {
             catalog,
             dead_letters: DeadLetterStream::new(directory.clone()),
             sinks: SinkPool::new(sinks, recorder, options.clone()),
-            limits: SharedLimits { catch_up: Arc::default(), memory: MemoryBudget::new(&options) },
+            limits: SharedLimits {
+                catch_up: Arc::default(),
+                memory: MemoryBudget::new(&options),
+                sinks: admission,
+            },
             schemas: Arc::new(SchemaCache::new(SCHEMA_BYTES_MAX)),
             redrive_started: Notify::new(),
             options,
             intervals,
-            seed: environment.random().next_u64(),
+            seed,
             started: Instant::now(),
             draining: CancellationToken::new(),
             drain_until: OnceLock::new(),

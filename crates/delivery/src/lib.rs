@@ -29,6 +29,9 @@ mod judgement;
 
 mod dead_letters;
 mod redrive;
+mod sink_lease;
+mod sink_limiter;
+mod sink_permit;
 mod sink_pool;
 
 mod attempt_metrics;

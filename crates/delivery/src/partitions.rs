@@ -1,7 +1,7 @@
 //! The partitions of this node: one task for each, started and stopped as the directory says.
 //!
-//! A partition of `events` has a slot and is led whenever this node leads it. No subscription settles the events of
-//! any other stream, so such a partition is only trimmed by its own retention, and its redrives are worked on.
+//! A partition of `events` has a slot, is led whenever this node leads it, and grants the leases of sinks. No subscription settles
+//! the events of any other stream, so such a partition is only trimmed by its own retention, and its redrives are worked on.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     context::DeliveryContext,
     leader::{Exit, PartitionLeader, PartitionSlot},
-    leadership, redrive,
+    leadership, redrive, sink_lease,
 };
 
 /// Pause before a leader that failed starts again, doubled up to the most.
@@ -115,7 +115,17 @@ impl PartitionTasks {
                 drop(earlier.await);
             }
             match led {
-                Some(slot) => lead(context, slot, until).await,
+                Some(slot) => {
+                    let leases = context.draining.run_until_cancelled(sink_lease::grant(
+                        &context.catalog,
+                        &context.sinks,
+                        &here,
+                    ));
+                    tokio::join!(
+                        lead(context.clone(), slot, until.clone()),
+                        until.run_until_cancelled(leases)
+                    );
+                }
                 None => {
                     let redrives = redrive::run(context.clone(), here.clone(), until.clone());
                     tokio::join!(keep_trimmed(context, here, until), redrives);

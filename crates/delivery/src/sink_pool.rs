@@ -6,22 +6,25 @@ use std::{
 };
 
 use fanfare_activity::Recorder;
-use fanfare_model::{DeliveryProfile, DeliverySettings, Sink as SinkConfiguration, SinkConfig, SinkId};
+use fanfare_model::{
+    AccountId, DeliveryProfile, DeliverySettings, Sink as SinkConfiguration, SinkConfig, SinkId,
+};
 use fanfare_sinks::{Factory, Sink};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
-use crate::{DeliveryOptions, RetryPolicy, attempt_metrics::AttemptMetrics, judgement::SharedBreaker};
+use crate::{
+    DeliveryOptions, RetryPolicy, attempt_metrics::AttemptMetrics, judgement::SharedBreaker,
+    sink_limiter::SinkLimiter,
+};
 
 /// A sink as configured at one revision.
 pub(crate) struct OpenSink {
     pub(crate) id: SinkId,
+    pub(crate) account: AccountId,
     pub(crate) revision: u64,
     /// The problem of a configuration of which no sink can be made: its subscriptions wait.
     pub(crate) sink: Result<Arc<dyn Sink>, String>,
-    /// One permit per concurrent request, shared by all subscriptions and partitions of the sink, and by its revisions
-    /// until one has another limit: requests under the earlier limit then end beside it.
-    pub(crate) permits: Arc<Semaphore>,
+    pub(crate) limiter: SinkLimiter,
     /// Shared by all subscriptions and partitions. Closed when the configuration changes; delivery settings leave it as
     /// it is.
     pub(crate) breaker: Arc<SharedBreaker>,
@@ -30,7 +33,6 @@ pub(crate) struct OpenSink {
     pub(crate) profile: DeliveryProfile,
     /// Shared by all sinks of the kind.
     pub(crate) attempts: Arc<AttemptMetrics>,
-    concurrency_max: usize,
     config: SinkConfig,
 }
 
@@ -66,8 +68,7 @@ impl SinkPool {
     /// Requests under way, of each sink that has any.
     pub(crate) fn running_requests(&self) -> BTreeMap<SinkId, usize> {
         let sinks = self.sinks.lock();
-        let running = |open: &OpenSink| open.concurrency_max.saturating_sub(open.permits.available_permits());
-        let running = sinks.iter().map(|(id, open)| (*id, running(open)));
+        let running = sinks.iter().map(|(id, open)| (*id, open.limiter.running()));
         running.filter(|(_, requests)| *requests > 0).collect()
     }
 
@@ -83,12 +84,12 @@ impl SinkPool {
 
     fn open(&self, config: &SinkConfiguration, earlier: Option<&OpenSink>) -> OpenSink {
         let settings = &config.delivery;
-        let concurrency_max = settings.concurrency_max.map_or(usize::MAX, |max| max as usize);
-        let concurrency_max = concurrency_max.min(self.options.sink_concurrency);
-        let permits = match earlier {
-            Some(earlier) if earlier.concurrency_max == concurrency_max => earlier.permits.clone(),
-            Some(_) | None => Arc::new(Semaphore::new(concurrency_max)),
-        };
+        let limiter = SinkLimiter::new(
+            settings,
+            self.options.sink_concurrency,
+            earlier.map(|earlier| &earlier.limiter),
+        );
+        let concurrency_max = limiter.concurrency_max;
         let (sink, breaker) = match earlier {
             Some(earlier) if earlier.config == config.config => {
                 (earlier.sink.clone(), earlier.breaker.clone())
@@ -98,21 +99,20 @@ impl SinkPool {
                 (sink.map_err(|error| error.to_string()), SharedBreaker::new(concurrency_max))
             }
         };
-        breaker.lock().set_limits(config.revision, concurrency_max, settings.requests_per_second_max);
+        breaker.lock().set_limits(config.revision, concurrency_max);
         let retry = with_settings(&self.options.retry, settings);
         let attempts = self.attempts.lock().entry(config.config.kind()).or_default().clone();
-        let (id, revision, config) = (config.id, config.revision, config.config.clone());
         OpenSink {
-            id,
-            revision,
+            id: config.id,
+            account: config.account,
+            revision: config.revision,
             sink,
-            permits,
+            limiter,
             breaker,
             retry,
             profile: settings.profile,
             attempts,
-            concurrency_max,
-            config,
+            config: config.config.clone(),
         }
     }
 }

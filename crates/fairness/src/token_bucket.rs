@@ -39,12 +39,6 @@ impl TokenBucket {
     pub fn is_full(&self, now: Duration) -> bool {
         self.full_at <= now
     }
-
-    /// True if the rate and the burst are the same.
-    #[must_use]
-    pub fn has_limits_of(&self, other: &Self) -> bool {
-        (self.interval, self.depth) == (other.interval, other.depth)
-    }
 }
 
 #[cfg(test)]

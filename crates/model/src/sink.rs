@@ -25,9 +25,9 @@ pub struct Sink {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DeliverySettings {
-    /// Most requests at once on a node, whose own limit holds, too.
+    /// Most requests at once, of all nodes; a node's own limit holds, too.
     pub concurrency_max: Option<u32>,
-    /// Most requests per second on a node; none is no limit.
+    /// Most requests per second, of all nodes; none is no limit.
     pub requests_per_second_max: Option<u32>,
     /// Upper bound of the delay before the first retry of an event.
     pub retry_initial_ms: Option<u64>,

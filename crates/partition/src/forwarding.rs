@@ -17,12 +17,16 @@ use self::{
     forwarder::{ForwarderParts, LeaderForwarder},
     received::ForwardedRequests,
 };
-use crate::{append_queue::AppendQueue, command_proposer::CommandProposer, queued_append::WaitingAppend};
+use crate::{
+    LeaseRequest, append_queue::AppendQueue, command_proposer::CommandProposer, queued_append::WaitingAppend,
+};
 
 /// The parts that forwarding has for itself.
 pub(crate) struct ForwardingParts {
     /// The other end of the append queue's forwarder.
     pub(crate) waiting: mpsc::Receiver<WaitingAppend>,
+    /// Takes the requests for leases of sinks.
+    pub(crate) leases: mpsc::Sender<LeaseRequest>,
     /// Tells the orders of this start from those of an earlier one.
     pub(crate) session: u64,
     pub(crate) tasks: TaskTracker,
@@ -30,11 +34,11 @@ pub(crate) struct ForwardingParts {
 
 /// Starts the tasks of both directions. They end when the append queue is stopped.
 pub(crate) fn start(appends: &AppendQueue, commands: &CommandProposer, parts: ForwardingParts) {
-    let ForwardingParts { waiting, session, tasks } = parts;
+    let ForwardingParts { waiting, leases, session, tasks } = parts;
     let AppendQueue { id, group, writer, stop, .. } = appends.clone();
     let requests = group.forwarded_requests();
     let parts = ForwarderParts { id, group, writer, session, tasks: tasks.clone(), stop };
     tasks.spawn(LeaderForwarder::new(parts, waiting).run());
     let (appends, commands) = (appends.clone(), commands.clone());
-    tasks.spawn(ForwardedRequests { appends, commands, requests, tasks: tasks.clone() }.run());
+    tasks.spawn(ForwardedRequests { appends, commands, requests, leases, tasks: tasks.clone() }.run());
 }

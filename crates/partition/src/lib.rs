@@ -12,6 +12,7 @@ mod positions;
 mod quota;
 mod redrive;
 mod repair;
+mod sink_leases;
 
 mod admission;
 mod append_clock;
@@ -67,4 +68,5 @@ pub use self::{
     reader::{AccountFilter, BackwardChunk, BackwardRead, ReadChunk},
     redrive::{Redrive, RedriveKind, RedriveProgress, RedriveState, StartRedrive, Withdrawals},
     repair::{DamageReport, DamagedRange, accept_loss, survey_damage},
+    sink_leases::{LeaseMethod, LeaseRequest, SinkLease, SinkLeases},
 };

@@ -22,7 +22,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::{
     Advance, AppendError, AppendOrder, Attach, Attachment, CommandError, Counters, CursorRecord,
     DeliveryState, LabelIndex, PendingAppend, Positions, Quota, ReadChunk, ReadError, Reason, RecordBatch,
-    Refusal, StoredEvent,
+    Refusal, SinkLeases, StoredEvent,
     append_queue::AppendQueue,
     command::{Command, Start},
     command_proposer::CommandProposer,
@@ -69,11 +69,11 @@ enum Backing {
 
 struct OpenPartition {
     group: Group<Machine>,
-    role: watch::Receiver<Role>,
     positions: watch::Receiver<Positions>,
     attachment_changes: watch::Receiver<u64>,
     appends: AppendQueue,
     commands: CommandProposer,
+    sink_leases: SinkLeases,
     reader: Reader,
     retention: RetentionPolicy,
     quota: Option<Quota>,
@@ -135,7 +135,7 @@ impl Partition {
     #[must_use]
     pub fn role(&self) -> watch::Receiver<Role> {
         match &self.backing {
-            Backing::Open(open) => open.role.clone(),
+            Backing::Open(open) => open.group.role(),
             Backing::Unavailable(unavailable) => unavailable.role.subscribe(),
         }
     }
@@ -144,6 +144,12 @@ impl Partition {
     #[must_use]
     pub fn lease(&self) -> Option<LeaderLease> {
         self.open_backing().ok().map(|open| open.group.lease())
+    }
+
+    /// None if the partition is unavailable.
+    #[must_use]
+    pub fn sink_leases(&self) -> Option<&SinkLeases> {
+        self.open_backing().ok().map(|open| &open.sink_leases)
     }
 
     /// Positions; they change once per run of applied entries.
@@ -239,7 +245,7 @@ impl Partition {
             Ok(open) => open,
             Err(damage) => return Some(damage),
         };
-        (*open.role.borrow() == Role::Failed).then(|| open.reader.group_failure())
+        (*self.role().borrow() == Role::Failed).then(|| open.reader.group_failure())
     }
 
     /// The time that an event appended now would get: the clock of the append times, which ages are measured by. Zero of an

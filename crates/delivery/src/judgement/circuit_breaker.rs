@@ -6,10 +6,8 @@
 use std::{
     ops::{Deref, DerefMut},
     sync::Arc,
-    time::Duration,
 };
 
-use fanfare_fairness::TokenBucket;
 use fanfare_partition::{OutageReason, SinkOutage};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -60,9 +58,6 @@ pub(crate) enum Outage {
     Throttled,
 }
 
-/// The part of a second's requests that may come at once after a pause: timers have milliseconds, and a high rate is to
-/// be reached.
-const BURST_PART: u32 = 10;
 /// Events are worth keeping in memory while nothing is attempted for so long at most.
 const HELD_MS: u64 = 5_000;
 
@@ -81,8 +76,6 @@ pub(crate) struct CircuitBreaker {
     probe: u64,
     last_failed_probe: Option<KeySource>,
     concurrency: Concurrency,
-    /// None: as many requests per second as come.
-    rate: Option<TokenBucket>,
     /// Nothing is to be sent before, as the sink said itself.
     named_ms: u64,
     sink_revision: u64,
@@ -100,37 +93,23 @@ impl CircuitBreaker {
             probe: 0,
             last_failed_probe: None,
             concurrency: Concurrency::new(concurrency_max),
-            rate: None,
             named_ms: 0,
             sink_revision: 0,
         }
     }
 
-    /// Changes the limits of the sink's requests. An outage, and what is in flight, stay.
-    pub(crate) fn set_limits(
-        &mut self,
-        sink_revision: u64,
-        concurrency_max: usize,
-        requests_per_second_max: Option<u32>,
-    ) {
+    /// Changes the limit of the sink's requests at once. An outage, and what is in flight, stay.
+    pub(crate) fn set_limits(&mut self, sink_revision: u64, concurrency_max: usize) {
         self.sink_revision = sink_revision;
         self.concurrency.set_max(concurrency_max);
-        let before = self.rate.take();
-        self.rate = requests_per_second_max.map(|rate| {
-            let full = TokenBucket::new(rate, rate.div_ceil(BURST_PART));
-            before.filter(|before| before.has_limits_of(&full)).unwrap_or(full)
-        });
     }
 
     pub(crate) fn allowed(&self, now_ms: u64) -> Allowed {
-        let next_ms = self.rate.as_ref().map_or(0, |rate| rate.next_at().as_nanos().div_ceil(1_000_000));
-        let next_ms = u64::try_from(next_ms).expect("a time of this process");
         match self.state {
             State::Closed if self.concurrency.is_used_up() => Allowed::Nothing { until_ms: None },
-            State::Closed if next_ms > now_ms => Allowed::Nothing { until_ms: Some(next_ms) },
             State::Closed => Allowed::Everything,
-            State::Open { until_ms, .. } if until_ms.max(next_ms) <= now_ms => Allowed::OneProbe,
-            State::Open { until_ms, .. } => Allowed::Nothing { until_ms: Some(until_ms.max(next_ms)) },
+            State::Open { until_ms, .. } if until_ms <= now_ms => Allowed::OneProbe,
+            State::Open { until_ms, .. } => Allowed::Nothing { until_ms: Some(until_ms) },
             State::HalfOpen { .. } => Allowed::Nothing { until_ms: None },
         }
     }
@@ -139,11 +118,8 @@ impl CircuitBreaker {
     ///
     /// # Panics
     /// If a probe is in flight.
-    pub(crate) fn start_attempt(&mut self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn start_attempt(&mut self) -> Option<u64> {
         self.concurrency.begin();
-        if let Some(rate) = &mut self.rate {
-            rate.take(Duration::from_millis(now_ms));
-        }
         match self.state {
             State::Closed => None,
             State::Open { probes, .. } => {
@@ -366,6 +342,11 @@ impl SharedBreaker {
         self.changed.subscribe()
     }
 
+    /// The sink takes no further request at once, and more than one watch it.
+    pub(crate) fn is_contended(&self) -> bool {
+        self.changed.receiver_count() > 1 && self.breaker.lock().concurrency.is_used_up()
+    }
+
     /// The ticket of an attempt that has been started.
     pub(crate) fn ticket(self: Arc<Self>, probe: Option<u64>) -> AttemptTicket {
         AttemptTicket { shared: self, probe }
@@ -419,7 +400,7 @@ mod tests {
 
     /// An attempt that ends with this verdict.
     fn attempt(breaker: &mut CircuitBreaker, verdict: Verdict, now_ms: u64) {
-        let probe = breaker.start_attempt(now_ms);
+        let probe = breaker.start_attempt();
         breaker.record(&verdict, source(), now_ms);
         match verdict {
             Verdict::SinkDown { .. } => trip(breaker, now_ms),
@@ -441,7 +422,7 @@ mod tests {
         assert_eq!(breaker.allowed(1_099), unchanged, "attempts in flight change nothing");
         for (now_ms, next_ms) in [(1_100, 1_300), (1_300, 1_700), (1_700, 2_500)] {
             assert_eq!(breaker.allowed(now_ms), Allowed::OneProbe);
-            let probe = breaker.start_attempt(now_ms);
+            let probe = breaker.start_attempt();
             assert_eq!(breaker.allowed(now_ms), Allowed::Nothing { until_ms: None });
             breaker.record(&DOWN, source(), now_ms);
             trip(&mut breaker, now_ms);
@@ -460,7 +441,7 @@ mod tests {
         let mut breaker = CircuitBreaker::new(8);
         attempt(&mut breaker, DOWN, 0);
         attempt(&mut breaker, Verdict::Deliver, 100);
-        let tickets = [breaker.start_attempt(0), breaker.start_attempt(0)];
+        let tickets = [breaker.start_attempt(), breaker.start_attempt()];
         assert_eq!(breaker.allowed(100), Allowed::Nothing { until_ms: None }, "two are allowed by now");
         for probe in tickets {
             breaker.record(&Verdict::Deliver, source(), 100);
@@ -468,7 +449,7 @@ mod tests {
         }
         for _ in 0..4 {
             assert_eq!(breaker.allowed(100), Allowed::Everything);
-            breaker.start_attempt(0);
+            breaker.start_attempt();
         }
         assert_eq!(breaker.allowed(100), Allowed::Nothing { until_ms: None }, "four are allowed by now");
     }
@@ -477,7 +458,7 @@ mod tests {
     fn throttled_sink_gets_nothing_before_the_time_that_it_names_and_then_one_probe() {
         let mut breaker = CircuitBreaker::new(64);
         let throttled = Verdict::Throttle { after: Some(Duration::from_secs(1)) };
-        (0..3).for_each(|_| assert_eq!(breaker.start_attempt(0), None));
+        (0..3).for_each(|_| assert_eq!(breaker.start_attempt(), None));
         for (now_ms, until_ms) in [(0, 1_000), (10, 1_010), (20, 1_020)] {
             breaker.record(&throttled, source(), now_ms);
             breaker.throttle(now_ms, |_| 1_000);
@@ -487,35 +468,28 @@ mod tests {
         assert_eq!((breaker.outage(), breaker.is_down()), (Some(Outage::Throttled), false));
         assert_eq!(breaker.allowed(1_020), Allowed::OneProbe);
         attempt(&mut breaker, Verdict::Deliver, 1_020);
-        (0..16).for_each(|_| assert_eq!(breaker.start_attempt(0), None));
+        (0..16).for_each(|_| assert_eq!(breaker.start_attempt(), None));
         assert_eq!(breaker.allowed(1_020), Allowed::Nothing { until_ms: None }, "a quarter is left");
     }
 
     #[test]
     fn requests_keep_to_the_limits_of_the_sink_and_a_change_holds_at_once() {
         let mut breaker = CircuitBreaker::new(64);
-        breaker.set_limits(1, 2, Some(4));
-        breaker.start_attempt(1_000);
-        assert_eq!(breaker.allowed(1_000), Allowed::Nothing { until_ms: Some(1_250) });
-        assert_eq!(breaker.allowed(1_250), Allowed::Everything);
-        breaker.start_attempt(1_250);
+        breaker.set_limits(1, 2);
+        breaker.start_attempt();
+        breaker.start_attempt();
         assert_eq!(breaker.allowed(2_000), Allowed::Nothing { until_ms: None }, "two are in flight");
+        breaker.set_limits(2, 3);
+        assert_eq!(breaker.allowed(2_000), Allowed::Everything);
         trip(&mut breaker, 2_000);
-        breaker.set_limits(1, 3, None);
+        breaker.set_limits(3, 4);
         assert_eq!(breaker.allowed(2_000), Allowed::Nothing { until_ms: Some(2_100) }, "the outage stays");
-        attempt(&mut breaker, Verdict::Deliver, 2_100);
-        breaker.set_limits(1, 3, Some(1));
-        breaker.end_attempt(None);
-        breaker.end_attempt(None);
-        assert_eq!(breaker.allowed(2_100), Allowed::Everything);
-        breaker.start_attempt(2_100);
-        assert_eq!(breaker.allowed(2_100), Allowed::Nothing { until_ms: Some(3_100) });
     }
 
     #[test]
     fn outage_is_resumed_with_a_probe_and_not_before_the_time_that_the_sink_named() {
         let mut before = CircuitBreaker::new(8);
-        before.set_limits(7, 8, None);
+        before.set_limits(7, 8);
         assert_eq!(before.replicated(0), None);
         attempt(&mut before, DOWN, 1_000);
         attempt(&mut before, DOWN, 1_100);
@@ -530,7 +504,7 @@ mod tests {
         assert_eq!(replicated, Some(down));
         let resumed = |outage, revision| {
             let mut breaker = CircuitBreaker::new(8);
-            breaker.set_limits(revision, 8, None);
+            breaker.set_limits(revision, 8);
             breaker.resume(Some(outage), 20);
             breaker
         };
@@ -558,10 +532,10 @@ mod tests {
         trip(&mut shared.lock(), 0);
         assert!(watch.has_changed().unwrap());
         watch.mark_unchanged();
-        let probe = shared.lock().start_attempt(0);
+        let probe = shared.lock().start_attempt();
         let first = shared.clone().ticket(probe);
         trip(&mut shared.lock(), 0);
-        let probe = shared.lock().start_attempt(0);
+        let probe = shared.lock().start_attempt();
         let second = shared.clone().ticket(probe);
         drop(first);
         assert_eq!(shared.lock().allowed(1_000), Allowed::Nothing { until_ms: None });

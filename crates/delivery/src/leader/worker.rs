@@ -15,7 +15,7 @@ use fanfare_partition::{AppendError, LeaderLease, ReadError};
 use fanfare_sinks::{Failure, Outcome};
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::{
-    sync::{OwnedSemaphorePermit, watch},
+    sync::watch,
     task::yield_now,
     time::{Instant, sleep_until},
 };
@@ -30,6 +30,7 @@ use crate::{
     catch_up_limiter::ProgressFloor,
     filter::FilterHistory,
     judgement::{AttemptTicket, profile},
+    sink_permit::SinkPermit,
     sink_pool::OpenSink,
     subscription::{
         Subscription,
@@ -90,6 +91,8 @@ impl AttemptLease {
 struct BreakerWatch {
     sink: Arc<OpenSink>,
     changes: watch::Receiver<()>,
+    /// The last attempt has left a place for which others may wait.
+    has_made_room: bool,
 }
 
 /// Continuation after everything that can start was started.
@@ -168,6 +171,10 @@ impl Worker {
 
     /// Lets other tasks go first while the subscription lags, and measures how long that takes.
     async fn give_way(&mut self) {
+        // The others are woken only after this worker could have taken the place again, and again.
+        if self.breaker.as_mut().is_some_and(|watched| std::mem::take(&mut watched.has_made_room)) {
+            return yield_now().await;
+        }
         if self.attempts_running > 0 && self.subscription.lock().machine.is_lagging() {
             let before = Instant::now();
             yield_now().await;
@@ -182,7 +189,11 @@ impl Worker {
                 watched.changes.mark_unchanged();
             }
             (breaker, sink) => {
-                *breaker = sink.map(|sink| BreakerWatch { changes: sink.breaker.watch(), sink });
+                *breaker = sink.map(|sink| BreakerWatch {
+                    changes: sink.breaker.watch(),
+                    sink,
+                    has_made_room: false,
+                });
             }
         }
     }
@@ -228,24 +239,24 @@ impl Worker {
                 self.permits.give_back();
                 return;
             }
-            let Some(open) = locked.sink.clone() else { return };
-            let Ok(sink) = &open.sink else { return };
-            let Some(permit) = self.permits.take(&open.permits) else { return };
+            let Some(open) = locked.sink.clone() else { return self.permits.give_back() };
+            let Ok(sink) = &open.sink else { return self.permits.give_back() };
+            let Some(permit) = self.permits.take(&context.delivery, &open) else { return };
             let granted = SubscriptionEvent::PermitGranted(sink.abilities());
             locked.run(context.input_values(), &mut self.actions, |machine, inputs, actions| {
                 machine.on(granted, inputs, actions);
             });
             drop(locked);
-            // Without an attempt, too: another subscription may have used up the sink's rate since the look above, and the
+            // Without an attempt, too: another subscription may have taken the sink's probe since the look above, and the
             // next look tells when to wake.
             self.run_granted(&open, permit);
         }
         // A stop counts the requests under way by the permits that are taken.
-        self.permits = SinkPermits::default();
+        self.permits.give_back();
     }
 
     /// Runs the actions that follow a permit.
-    fn run_granted(&mut self, open: &Arc<OpenSink>, permit: OwnedSemaphorePermit) {
+    fn run_granted(&mut self, open: &Arc<OpenSink>, permit: SinkPermit) {
         let mut permit = Some(permit);
         let mut work = std::mem::take(&mut self.actions.work);
         for action in work.drain(..) {
@@ -331,7 +342,7 @@ impl Worker {
         &mut self,
         items: Vec<AttemptItem>,
         open: Arc<OpenSink>,
-        permit: OwnedSemaphorePermit,
+        permit: SinkPermit,
         ticket: AttemptTicket,
     ) {
         let is_lagging = self.subscription.lock().machine.is_lagging();
@@ -385,6 +396,9 @@ impl Worker {
             Completion::Attempt { results, atomic, ticket } => {
                 self.attempts_running =
                     self.attempts_running.checked_sub(1).expect("an attempt that ends has begun");
+                if let Some(watched) = &mut self.breaker {
+                    watched.has_made_room = self.attempts_running == 0 && watched.sink.breaker.is_contended();
+                }
                 let watched = self.breaker.as_ref().map(|watched| &watched.sink);
                 let watched = watched.map(|sink| (sink.clone(), sink.breaker.lock().outage()));
                 self.on(SubscriptionEvent::AttemptFinished { results, atomic });

@@ -7,7 +7,10 @@ use fanfare_activity::{DeliveryRoute, SinkRequest};
 use fanfare_model::{Event, Subscription};
 use fanfare_partition::{LeaderLease, Redrive};
 use fanfare_sinks::{Delivery, Failure, Outcome};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep, sleep_until},
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -39,6 +42,8 @@ pub(super) struct LetterSender<'a> {
     pub(super) redrive: &'a Redrive,
     pub(super) lease: Option<LeaderLease>,
     pub(super) stop: &'a CancellationToken,
+    /// Held while a permit is waited for: the redrive has one place in the sink's queue, as a subscription has.
+    pub(super) asking: Mutex<()>,
 }
 
 /// Earlier attempts for one letter.
@@ -120,18 +125,18 @@ impl LetterSender<'_> {
             }
             return None;
         }
-        let permit = tokio::select! {
-            biased;
-            () = self.stop.cancelled() => return None,
-            permit = open.permits.clone().acquire_owned() => permit.ok()?,
+        let permit = async {
+            let _asking = self.asking.lock().await;
+            self.sends_to(open).then_some(())?;
+            Some(self.context.limits.sinks.acquire(open).await).filter(|_| self.sends_to(open))
         };
+        let permit = self.stop.run_until_cancelled(permit).await??;
         let probe = {
             let mut breaker = open.breaker.lock();
-            let now_ms = self.context.now_ms();
-            if matches!(breaker.allowed(now_ms), Allowed::Nothing { .. }) {
+            if matches!(breaker.allowed(self.context.now_ms()), Allowed::Nothing { .. }) {
                 return None;
             }
-            breaker.start_attempt(now_ms)
+            breaker.start_attempt()
         };
         let ticket = open.breaker.clone().ticket(probe);
         let sink = open.sink.as_ref().ok()?;
@@ -154,6 +159,17 @@ impl LetterSender<'_> {
             why: Failure::new("sink", "the sink gave no outcome"),
         });
         Some(Attempted { outcome, ticket })
+    }
+
+    /// False if the subscription was paused, or its sink changed, while a letter waited.
+    fn sends_to(&self, open: &OpenSink) -> bool {
+        let view = self.context.catalog.view();
+        let sink = view.account(self.redrive.start.account).and_then(|account| {
+            let subscription = account.subscriptions.get(&self.redrive.start.subscription)?;
+            account.sinks.get(&subscription.sink).filter(|_| !subscription.paused)
+        });
+        sink.is_some_and(|sink| sink.id == open.id && sink.revision <= open.revision)
+            && !self.context.draining.is_cancelled()
     }
 
     /// Past its lease, another leader may be sending the same letters.

@@ -133,8 +133,13 @@ impl RedriveWork {
     /// Sends the letters of a page, one of each key at a time, and replicates their fates.
     async fn deliver(&self, redrive: &Redrive, page: LetterPage) -> Result<(), WorkError> {
         let (next, stop, settled) = (page.next, CancellationToken::new(), Settled::default());
-        let sender =
-            LetterSender { context: &self.context, redrive, lease: self.partition.lease(), stop: &stop };
+        let sender = LetterSender {
+            context: &self.context,
+            redrive,
+            lease: self.partition.lease(),
+            stop: &stop,
+            asking: Default::default(),
+        };
         let mut keys: FuturesUnordered<_> = key_queues(page)
             .into_iter()
             .map(|queue| async {

@@ -21,7 +21,7 @@ struct BatchRoom {
 }
 
 impl SubscriptionState {
-    /// An attempt is worth a permit of the sink. If only the rate forbids, a tick follows when the rate allows one.
+    /// An attempt is worth a permit of the sink. If only a pause of the sink forbids, a tick follows at its end.
     pub(crate) fn wants_attempt(&self, inputs: &Inputs<'_>, actions: &mut Actions) -> bool {
         let is_wanted = self.mode == Mode::Active && !self.ready.is_empty() && self.sendable() > 0;
         let allowed = self.allowed(inputs);
@@ -65,7 +65,7 @@ impl SubscriptionState {
         let items = self.choose(events_max.min(self.sendable()), abilities);
         settle_sent_if_planted(self, &items, inputs.now_ms);
         if !items.is_empty() {
-            let probe = inputs.breaker.start_attempt(inputs.now_ms);
+            let probe = inputs.breaker.start_attempt();
             actions.work.push(Action::StartAttempt { items, probe });
         }
         self.dead_letters.write(actions);

@@ -4,21 +4,23 @@
 //! request  version u8 | 1 append   session u64 | order u64 | number u64 | events u32 | entry of one batch
 //!                     | 2 command  the command
 //!                     | 3 offer of the leadership  replica u64
+//!                     | 4 acquire a lease, 5 release it  account 16 | sink 16 | number u64
 //! outcome  version u8 | 0 appended base u64 | count u32, duplicates (u32, u64) | count u32, conflicts (u32, u64)
 //!                     | 1 overloaded u64 | 2 no leader | 3 unknown | 4 earlier failed | 5 over quota, account 16
 //!                     | 6 disk full | 7 damaged, offsets u64 u64
 //! outcome of a command  version u8 | 0 applied | 1 no leader | 2 unknown | 3 refused, refusal u8
 //! outcome of an offer   version u8 | 0 taken | 1 no leader | 2 no voter | 3 silent | 4 behind, entries u64 | 5 not taken
 //! ```
+//! A lease is granted by an empty answer.
 
 use bytes::Bytes;
 use fanfare_codec::{Malformed, Reader, Writer};
 use fanfare_log::Payload;
-use fanfare_model::{AccountId, Offset, PartitionId, ReplicaId};
+use fanfare_model::{AccountId, Offset, PartitionId, ReplicaId, SinkId};
 use fanfare_raft::LeadershipError;
 
 use crate::{
-    AppendError, Appended, CodecError, CommandError, RecordBatch, Refusal,
+    AppendError, Appended, CodecError, CommandError, LeaseMethod, RecordBatch, Refusal, SinkLease,
     command::Command,
     entry::{BuiltEntry, Entry, EntryBuilder},
 };
@@ -27,6 +29,8 @@ const VERSION: u8 = 1;
 const APPEND: u8 = 1;
 const COMMAND: u8 = 2;
 const OFFER_LEADERSHIP: u8 = 3;
+const ACQUIRE_LEASE: u8 = 4;
+const RELEASE_LEASE: u8 = 5;
 /// Bytes before the entry of an append.
 const APPEND_HEAD_BYTES: usize = 1 + 1 + 3 * 8 + 4;
 
@@ -46,6 +50,7 @@ pub(super) enum ForwardedMessage {
     Append { place: AppendPlace, batch: RecordBatch },
     Command(Command),
     OfferLeadership { to: ReplicaId },
+    Lease { method: LeaseMethod, lease: SinkLease },
 }
 
 pub(super) fn encode_append(place: AppendPlace, batch: RecordBatch) -> Payload {
@@ -71,6 +76,21 @@ pub(crate) fn encode_offer(to: ReplicaId) -> Payload {
     Payload::new(vec![request.finish().into()])
 }
 
+pub(crate) fn encode_lease(method: LeaseMethod, lease: SinkLease) -> Payload {
+    let kind = match method {
+        LeaseMethod::Acquire => ACQUIRE_LEASE,
+        LeaseMethod::Release => RELEASE_LEASE,
+    };
+    let mut request = Writer::new();
+    request
+        .u8(VERSION)
+        .u8(kind)
+        .bytes(lease.account.as_bytes())
+        .bytes(lease.sink.as_bytes())
+        .u64(lease.number);
+    Payload::new(vec![request.finish().into()])
+}
+
 impl ForwardedMessage {
     pub(super) fn decode(body: &Bytes) -> Result<Self, CodecError> {
         let mut fields = reader(body, "forwarded request")?;
@@ -84,9 +104,20 @@ impl ForwardedMessage {
             }
             COMMAND => Ok(Self::Command(Command::decode(fields.rest())?)),
             OFFER_LEADERSHIP => Ok(Self::OfferLeadership { to: ReplicaId(fields.u64()?) }),
+            ACQUIRE_LEASE => {
+                Ok(Self::Lease { method: LeaseMethod::Acquire, lease: read_lease(&mut fields)? })
+            }
+            RELEASE_LEASE => {
+                Ok(Self::Lease { method: LeaseMethod::Release, lease: read_lease(&mut fields)? })
+            }
             _ => Err(CodecError::Value("kind of a forwarded request")),
         }
     }
+}
+
+fn read_lease(fields: &mut Reader<'_>) -> Result<SinkLease, Malformed> {
+    let (account, sink) = (AccountId::from_bytes(fields.array()?), SinkId::from_bytes(fields.array()?));
+    Ok(SinkLease { account, sink, number: fields.u64()? })
 }
 
 pub(super) fn encode_outcome(outcome: &Result<Appended, AppendError>) -> Vec<u8> {
@@ -306,6 +337,24 @@ mod tests {
             assert!(matches!(decoded, Err(CommandError::Refused(other)) if other == refusal), "{refusal}");
         }
     }
+
+    #[test]
+    fn requests_for_a_lease_have_their_golden_bytes() {
+        let sent = SinkLease {
+            account: AccountId::from_bytes([7; 16]),
+            sink: SinkId::from_bytes([8; 16]),
+            number: 9,
+        };
+        for (kind, wish) in [(4, LeaseMethod::Acquire), (5, LeaseMethod::Release)] {
+            let golden = [&[1, kind][..], &[7; 16], &[8; 16], &9_u64.to_le_bytes()].concat();
+            assert_eq!(encode_lease(wish, sent).parts().concat(), golden);
+            let read = ForwardedMessage::decode(&golden.into()).unwrap();
+            assert!(
+                matches!(read, ForwardedMessage::Lease { method, lease } if (method, lease) == (wish, sent))
+            );
+        }
+    }
+
     #[test]
     fn an_offer_of_the_leadership_and_its_outcome_arrive_as_they_were_sent() {
         let body: Bytes = encode_offer(ReplicaId(57)).parts().concat().into();

@@ -8,8 +8,8 @@ use tokio_util::task::TaskTracker;
 
 use super::message::{self, AppendPlace, ForwardedMessage};
 use crate::{
-    AppendError, AppendOrder, CommandError, PendingAppend, RecordBatch, append_queue::AppendQueue,
-    command::Command, command_proposer::CommandProposer,
+    AppendError, AppendOrder, CommandError, LeaseRequest, PendingAppend, RecordBatch,
+    append_queue::AppendQueue, command::Command, command_proposer::CommandProposer,
 };
 
 /// Orders that are remembered. One that is forgotten while its appends are under way begins anew.
@@ -19,6 +19,7 @@ pub(crate) struct ForwardedRequests {
     pub(crate) appends: AppendQueue,
     pub(crate) commands: CommandProposer,
     pub(crate) requests: mpsc::Receiver<ForwardedRequest>,
+    pub(crate) leases: mpsc::Sender<LeaseRequest>,
     /// Runs the tasks that answer.
     pub(crate) tasks: TaskTracker,
 }
@@ -53,6 +54,10 @@ impl ForwardedRequests {
                         let outcome = group.offer_leadership(to).await;
                         request.answer(message::encode_offer_outcome(outcome)).await;
                     });
+                }
+                Ok(ForwardedMessage::Lease { method, lease }) => {
+                    // Appends must not wait behind it; its holder asks again.
+                    drop(self.leases.try_send(LeaseRequest { method, lease, forwarded: request }));
                 }
                 Err(error) => {
                     let (partition, from) = (self.appends.id, request.from());

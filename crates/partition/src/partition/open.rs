@@ -13,7 +13,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{Backing, OpenPartition, Partition, PartitionOptions, UnavailablePartition};
 use crate::{
-    Budgets, OpenError, Positions,
+    Budgets, OpenError, Positions, SinkLeases,
     admission::Admission,
     append_clock::AppendClock,
     append_queue::AppendQueue,
@@ -150,9 +150,10 @@ impl Partition {
             forwarder,
             stop: stop.clone(),
         };
-        let commands = CommandProposer { id, group: group.clone(), role: role.clone(), append_clock };
+        let commands = CommandProposer { id, group: group.clone(), role, append_clock };
         let session = environment.random().next_u64();
-        forwarding::start(&appends, &commands, ForwardingParts { waiting, session, tasks });
+        let (sink_leases, leases) = SinkLeases::new(group.clone());
+        forwarding::start(&appends, &commands, ForwardingParts { waiting, leases, session, tasks });
         let reader = ReaderParts {
             id,
             has_labels: options.labels.is_some(),
@@ -161,11 +162,11 @@ impl Partition {
             operator_hint: operator_hint(id, store),
         };
         let open = OpenPartition {
-            role,
             positions,
             attachment_changes,
             appends,
             commands,
+            sink_leases,
             reader: Reader::new(group.clone(), reader),
             retention,
             quota: options.quota,

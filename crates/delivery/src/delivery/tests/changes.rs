@@ -124,6 +124,61 @@ async fn settings_of_a_sink_hold_for_all_its_subscriptions_and_change_without_a_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn events_that_do_not_fit_their_sink_are_given_up_at_once_and_take_it_not_down() {
+    let world = World::new().await;
+    let orders = world.subscribe("orders", &["order"]).await;
+    for key in KEYS {
+        let why = Failure::new(Failure::ENCODING, "the data is no object");
+        world.sink("orders").fail_key(KeyHash::of(key), Answer::Rejected { why });
+    }
+    world.publish("order", &KEYS, 0..20).await;
+    let stats = world.settled(&orders, 20).await;
+    assert_eq!((stats.dead_lettered, stats.state), (20, State::Active));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sink_with_the_rules_of_twilio_gets_no_event_older_than_four_hours() {
+    let mut setup = Setup::default();
+    setup.partition.retention_ms = 24 * 3_600_000;
+    let world = World::with(setup).await;
+    world.create_type("order", None).await;
+    let delivery =
+        DeliverySettings { profile: fanfare_model::DeliveryProfile::Twilio, ..DeliverySettings::default() };
+    let sink = NewSink { delivery, ..new_sink(webhook("twilio")) };
+    let sink = world.catalog.create_sink(world.tenant(), sink).await.unwrap();
+    world.publish("order", &KEYS, 0..5).await;
+    world.machine.clock.advance_ms(5 * 3_600_000);
+    let world = world.restart().await;
+    world.publish("order", &KEYS, 5..10).await;
+    let orders = world.subscribe_to(&sink, &["order"], StartAt::Earliest).await;
+    assert_eq!(world.settled(&orders, 10).await.dead_lettered, 5);
+    assert_eq!(sorted(&world.sink("twilio").delivered()), [5, 6, 7, 8, 9]);
+}
+
+#[tokio::test]
+async fn subscriptions_take_turns_at_a_sink_that_takes_one_request_at_a_time() {
+    let world = World::new().await;
+    let delivery = DeliverySettings { concurrency_max: Some(1), ..DeliverySettings::default() };
+    let sink = NewSink { delivery, ..new_sink(webhook("narrow")) };
+    let sink = world.catalog.create_sink(world.tenant(), sink).await.unwrap();
+    let receiver = world.sink("narrow");
+    receiver.hang();
+    let mut subscriptions = Vec::new();
+    for (name, published) in [("order", 0..20), ("refund", 20..21)] {
+        world.create_type(name, None).await;
+        subscriptions.push(world.subscribe_to(&sink, &[name], StartAt::Next).await);
+        world.publish(name, &KEYS, published).await;
+        timeout(DEADLINE, receiver.attempts_when(|attempts| attempts.running == 1)).await.expect("one runs");
+    }
+    world.stats_when(&subscriptions[1], |stats| stats.matched == 1).await;
+    receiver.up();
+    world.settled(&subscriptions[0], 20).await;
+    world.settled(&subscriptions[1], 1).await;
+    let place = numbers(&receiver.delivered()).iter().position(|number| *number == 20);
+    assert!(place.is_some_and(|place| place < 3), "the refund is delivery {place:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_event_has_the_tries_that_its_sink_sets() {
     let world = World::new().await;
     world.create_type("order", None).await;

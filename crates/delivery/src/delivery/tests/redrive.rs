@@ -165,3 +165,24 @@ async fn cancelled_redrive_loses_no_letter_and_another_may_begin() {
     assert_eq!(world.done(&orders, 3).await.withdrawn, 5);
     check_order(&poison(&world.sink("orders").delivered()));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn letter_that_waits_for_the_rate_of_its_sink_follows_a_change_of_that_sink() {
+    let (world, orders) = with_letters(2).await;
+    let old = world.sink("orders");
+    POISON.iter().for_each(|key| old.heal_key(KeyHash::of(key)));
+    let update = async |name| {
+        let delivery = DeliverySettings { requests_per_second_max: Some(1), ..DeliverySettings::default() };
+        let change =
+            SinkChange { sink: NewSink { delivery, ..new_sink(webhook(name)) }, expected_revision: None };
+        world.catalog.update_sink(world.tenant(), orders.sink, change).await.unwrap();
+    };
+    update("orders").await;
+    let before = old.attempts().started;
+    world.redrive(&orders, 1, RedriveKind::Deliver, DeadLetterFilter::default()).await;
+    timeout(DEADLINE, old.attempts_when(|attempts| attempts.started > before)).await.expect("one is sent");
+    update("moved").await;
+    let by_the_change = old.attempts().started;
+    world.done(&orders, 1).await;
+    assert_eq!(old.attempts().started, by_the_change);
+}

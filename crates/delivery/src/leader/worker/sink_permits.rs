@@ -1,47 +1,52 @@
-//! A worker's permits of its sink: one at a time, waited for while others have all.
+//! A worker's permits of its sink: one at a time, waited for while the sink's limits allow none.
 
 use std::{future::Future, pin::Pin, sync::Arc};
 
-use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
-
-type Acquire = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>;
+use crate::{context::DeliveryContext, sink_permit::SinkPermit, sink_pool::OpenSink};
 
 #[derive(Default)]
-pub(super) struct SinkPermits {
-    /// A permit that is waited for.
-    acquire: Option<(Arc<Semaphore>, Acquire)>,
-    /// A permit that was given and not used yet.
-    given: Option<OwnedSemaphorePermit>,
+pub(super) enum SinkPermits {
+    #[default]
+    None,
+    Awaited(Arc<OpenSink>, Pin<Box<dyn Future<Output = SinkPermit> + Send>>),
+    /// Not used yet.
+    Given(Arc<OpenSink>, SinkPermit),
 }
 
 impl SinkPermits {
-    /// One of the sink's `permits`, or none and one is waited for.
-    pub(super) fn take(&mut self, permits: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
-        // The sink may be another one by now.
-        let given = self.given.take().filter(|given| Arc::ptr_eq(given.semaphore(), permits));
-        if given.is_some() {
-            return given;
-        }
-        if self.acquire.as_ref().is_some_and(|(semaphore, _)| Arc::ptr_eq(semaphore, permits)) {
+    /// A permit of the sink, or none and one is waited for.
+    pub(super) fn take(
+        &mut self,
+        context: &Arc<DeliveryContext>,
+        sink: &Arc<OpenSink>,
+    ) -> Option<SinkPermit> {
+        // The sink may be another one by now, or have other limits.
+        if matches!(self, Self::Awaited(of, _) if Arc::ptr_eq(of, sink)) {
             return None;
         }
-        let permit = permits.clone().try_acquire_owned().ok();
-        let wait = || -> (_, Acquire) { (permits.clone(), Box::pin(permits.clone().acquire_owned())) };
-        self.acquire = permit.is_none().then(wait);
+        if let Self::Given(of, permit) = std::mem::take(self)
+            && Arc::ptr_eq(&of, sink)
+        {
+            return Some(permit);
+        }
+        let permit = SinkPermit::try_acquire(sink);
+        if permit.is_none() {
+            let (context, of) = (context.clone(), sink.clone());
+            *self =
+                Self::Awaited(sink.clone(), Box::pin(async move { context.limits.sinks.acquire(&of).await }));
+        }
         permit
     }
 
-    /// There is no use for a permit now.
+    /// There is no use for a permit now. One that is waited for would use up the sink's rate.
     pub(super) fn give_back(&mut self) {
-        self.given = None;
+        *self = Self::None;
     }
 
     /// Ends when the permit that is waited for was given; never, if none is.
     pub(super) async fn come(&mut self) {
-        match &mut self.acquire {
-            Some((_, acquire)) => self.given = acquire.await.ok(),
-            None => std::future::pending().await,
-        }
-        self.acquire = None;
+        let Self::Awaited(sink, permit) = self else { return std::future::pending().await };
+        let permit = permit.await;
+        *self = Self::Given(sink.clone(), permit);
     }
 }

@@ -21,7 +21,7 @@ async fn open_other(node: &Node) -> Partition {
 
 async fn commit(node: &Node, kind: u8, count: u32, payload: &[u8]) {
     let open = node.open_backing();
-    let Role::Leader { term } = *open.role.borrow() else { panic!("it leads") };
+    let Role::Leader { term } = *open.group.role().borrow() else { panic!("it leads") };
     let payload = Payload::new(vec![payload.to_vec().into()]);
     let proposal = Proposal { kind, count, time_ms: 1_000_000, payload };
     let pending = open.group.propose(term, proposal).await.unwrap();

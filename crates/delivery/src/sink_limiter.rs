@@ -1,0 +1,124 @@
+//! The limits of one sink as one node counts them: requests at once, and in a second.
+
+use std::sync::Arc;
+
+use fanfare_fairness::TokenBucket;
+use fanfare_model::DeliverySettings;
+use tokio::{
+    sync::{Mutex, OwnedSemaphorePermit, Semaphore},
+    time::{Instant, sleep_until},
+};
+
+/// The part of a second's requests that may come at once after a pause: timers have milliseconds, and a high rate is to
+/// be reached.
+const BURST_PART: u32 = 10;
+
+/// Shared by all subscriptions and partitions of the sink. Its revisions share each count until one has another limit: requests
+/// under the earlier limit then end beside it.
+pub(crate) struct SinkLimiter {
+    pub(crate) concurrency_max: usize,
+    has_own_limits: bool,
+    permits: Arc<Semaphore>,
+    /// None: as many requests as come.
+    rate: Option<Arc<Rate>>,
+}
+
+struct Rate {
+    per_second: u32,
+    started: Instant,
+    /// The queue of this lock is the queue of the requests.
+    tokens: Mutex<TokenBucket>,
+}
+
+impl SinkLimiter {
+    /// `earlier` is that of the sink's revision before.
+    pub(crate) fn new(settings: &DeliverySettings, node_concurrency: usize, earlier: Option<&Self>) -> Self {
+        let concurrency_max =
+            settings.concurrency_max.map_or(node_concurrency, |max| node_concurrency.min(max as usize));
+        let permits = match earlier {
+            Some(earlier) if earlier.concurrency_max == concurrency_max => earlier.permits.clone(),
+            Some(_) | None => Arc::new(Semaphore::new(concurrency_max)),
+        };
+        let earlier = earlier.and_then(|earlier| earlier.rate.as_ref());
+        let rate = settings.requests_per_second_max.map(|per_second| match earlier {
+            Some(earlier) if earlier.per_second == per_second => earlier.clone(),
+            Some(_) | None => {
+                let tokens = Mutex::new(TokenBucket::new(per_second, per_second.div_ceil(BURST_PART)));
+                Arc::new(Rate { per_second, started: Instant::now(), tokens })
+            }
+        });
+        let has_own_limits = settings.concurrency_max.is_some() || rate.is_some();
+        Self { concurrency_max, has_own_limits, permits, rate }
+    }
+
+    /// False if the node's concurrency is the only limit.
+    pub(crate) fn has_own_limits(&self) -> bool {
+        self.has_own_limits
+    }
+
+    /// Requests that are under way, or about to be.
+    pub(crate) fn running(&self) -> usize {
+        self.concurrency_max.saturating_sub(self.permits.available_permits())
+    }
+
+    pub(crate) fn try_enter(&self) -> Option<OwnedSemaphorePermit> {
+        self.permits.clone().try_acquire_owned().ok()
+    }
+
+    /// Waits for a place among the requests at once.
+    pub(crate) async fn enter(&self) -> OwnedSemaphorePermit {
+        self.permits.clone().acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    /// Waits until the rate allows a request, and counts that request. Cancel safe.
+    pub(crate) async fn pace(&self) {
+        let Some(rate) = &self.rate else { return };
+        let mut tokens = rate.tokens.lock().await;
+        let next = rate.started + tokens.next_at();
+        // A timer would wait for the end of this millisecond.
+        if next > Instant::now() {
+            sleep_until(next).await;
+        }
+        tokens.take(rate.started.elapsed());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limiter(concurrency: u32, per_second: u32, earlier: Option<&SinkLimiter>) -> SinkLimiter {
+        let settings = DeliverySettings {
+            concurrency_max: Some(concurrency),
+            requests_per_second_max: Some(per_second),
+            ..DeliverySettings::default()
+        };
+        SinkLimiter::new(&settings, 8, earlier)
+    }
+
+    async fn paced_ms(limiter: &SinkLimiter, requests: usize) -> u128 {
+        let started = Instant::now();
+        for _ in 0..requests {
+            limiter.pace().await;
+        }
+        started.elapsed().as_millis()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rate_is_kept_and_reached() {
+        assert_eq!(paced_ms(&limiter(1, 4, None), 5).await, 1_000);
+        assert_eq!(paced_ms(&limiter(1, 10_000, None), 11_000).await, 1_000, "a tenth comes at once");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn revision_goes_on_counting_unless_its_limit_is_another() {
+        let first = limiter(1, 1, None);
+        let _running = first.enter().await;
+        first.pace().await;
+        let wider = limiter(100, 1, Some(&first));
+        assert_eq!((wider.concurrency_max, wider.running(), paced_ms(&wider, 1).await), (8, 0, 1_000));
+        let faster = limiter(1, 2, Some(&first));
+        assert!(faster.try_enter().is_none());
+        assert_eq!(paced_ms(&faster, 1).await, 0);
+    }
+}
