@@ -107,7 +107,9 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
         Ok(silences)
     };
     let (polls, silences) = tokio::try_join!(polls, events)?;
+    check_no_gap(&node).await?;
     wait_for_the_end(&accounts).await?;
+    check_no_gap(&node).await?;
 
     for (silences, receiver) in silences.iter().zip(ACCOUNTS * BEHAVIOURS.len()..) {
         receivers.ledger(receiver).check_silences(silences, &accounts[0].published.events())?;
@@ -125,6 +127,16 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
         verdict.add(&judged, &account.published).with_context(place)?;
     }
     verdict.report(&format!("{plan}: {polls} polls closed, {} stops were silent", silences.len()))
+}
+
+/// The node's own check of its accounting finds nothing.
+async fn check_no_gap(node: &Node) -> anyhow::Result<()> {
+    let (_, metrics) = node.ask_admin("/metrics").await?;
+    let gaps = Vec::from_iter(
+        metrics.lines().filter(|line| line.starts_with("fanfare_subscription_accounting_gap{")),
+    );
+    anyhow::ensure!(!gaps.is_empty() && gaps.iter().all(|line| line.ends_with(" 0")), "{gaps:#?}");
+    Ok(())
 }
 
 impl Account {
