@@ -1,4 +1,4 @@
-//! The Helm chart knows every setting.
+//! Checks that the Helm chart's schema covers every configuration setting.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use toml::Table;
 
 use crate::source::root;
 
-/// Settings that the chart makes itself, from its other values.
+/// Settings that the chart derives from its other values.
 const SET_BY_CHART: &[&str] = &[
     "node",
     "cluster.initial_peers",
@@ -22,18 +22,20 @@ const SET_BY_CHART: &[&str] = &[
 ];
 
 #[test]
-fn the_chart_takes_the_settings_of_the_example() {
-    let example = fs::read_to_string(root().join("deploy/config.example.toml")).expect("the example");
-    let expected = schema_of(&toml::from_str(&example).expect("the example is TOML"), "");
-    let schema = fs::read_to_string(root().join("deploy/helm/fanfare/values.schema.json")).expect("a schema");
-    let schema: Value = serde_json::from_str(&schema).expect("the schema is JSON");
+fn chart_schema_matches_example_config() {
+    let example = fs::read_to_string(root().join("deploy/config.example.toml"))
+        .expect("the example config should be readable");
+    let expected = schema_of(&toml::from_str(&example).expect("the example config should be valid TOML"), "");
+    let schema = fs::read_to_string(root().join("deploy/helm/fanfare/values.schema.json"))
+        .expect("the chart schema should be readable");
+    let schema: Value = serde_json::from_str(&schema).expect("the chart schema should be valid JSON");
     assert!(
         schema["definitions"]["settings"] == expected,
-        "in deploy/helm/fanfare/values.schema.json, `settings` of `definitions` should be\n{expected:#}"
+        "deploy/helm/fanfare/values.schema.json is out of date. Set `definitions.settings` to:\n{expected:#}"
     );
 }
 
-/// A closed schema of the section at `path`, which ends in a dot.
+/// Returns a JSON Schema for `section` that rejects unknown keys. `path` is the section's key prefix, such as `listen.`.
 fn schema_of(section: &Table, path: &str) -> Value {
     let mut properties = Map::new();
     for (key, value) in section {

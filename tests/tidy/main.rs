@@ -1,11 +1,7 @@
-//! Style held as tests: what a reviewer would otherwise have to remember.
-//!
-//! A rule with exceptions carries them as a ratchet: each names its limit and may only shrink.
+//! Repository-wide checks that the compiler and Clippy cannot perform.
 
 mod chart;
-mod circles;
-mod definitions;
-mod edges;
-mod size;
+mod cycles;
+mod dependencies;
 mod source;
 mod text;

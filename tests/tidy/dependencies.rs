@@ -1,4 +1,4 @@
-//! Which crate may know which: the architecture's arrows, read from the manifests.
+//! Checks that dependencies between crates follow the architecture.
 
 use std::{collections::BTreeSet, fs};
 
@@ -6,12 +6,12 @@ use toml::Table;
 
 use crate::source::{root, sources};
 
-/// The leaves that everybody may use: seams of the machine, fields of formats, limits that accounts share, histograms, and
-/// the certificates of the node's ports.
-const EVERYBODY_MAY_USE: &[&str] = &["codec", "environment", "fairness", "metrics", "tls"];
+/// Leaf crates that any crate may depend on.
+const LEAF_CRATES: &[&str] = &["codec", "environment", "fairness", "metrics", "tls"];
 
-/// Allowed dependencies of each crate on ours, besides those and `model`, which all but `log` and `proto` may.
-const MAY_USE: &[(&str, &[&str])] = &[
+/// The workspace crates that each crate may depend on, in addition to [`LEAF_CRATES`]. Every crate except `log` and `proto`
+/// may also depend on `model`.
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("codec", &[]),
     ("environment", &[]),
     ("fairness", &[]),
@@ -55,61 +55,66 @@ const MAY_USE: &[(&str, &[&str])] = &[
 ];
 
 #[test]
-fn crates_use_only_what_the_architecture_allows() {
-    let mut wrong = Vec::new();
+fn crates_have_only_allowed_dependencies() {
+    let mut violations = Vec::new();
     let mut listed = BTreeSet::new();
-    for (name, allowed) in MAY_USE {
+    for (name, allowed) in ALLOWED_DEPENDENCIES {
         listed.insert((*name).to_owned());
-        let manifest =
-            fs::read_to_string(root().join(format!("crates/{name}/Cargo.toml"))).expect("a manifest");
-        let manifest: Table = toml::from_str(&manifest).expect("a manifest is TOML");
+        let manifest = fs::read_to_string(root().join(format!("crates/{name}/Cargo.toml")))
+            .expect("the manifest should be readable");
+        let manifest: Table = toml::from_str(&manifest).expect("the manifest should be valid TOML");
         let Some(dependencies) = manifest["dependencies"].as_table() else { continue };
         for used in dependencies.keys().filter_map(|key| key.strip_prefix("fanfare-")) {
-            let vocabulary = used == "model" && !["log", "proto"].contains(name);
-            if !vocabulary && !EVERYBODY_MAY_USE.contains(&used) && !allowed.contains(&used) {
-                wrong.push(format!("crates/{name} may not use {used}"));
+            let is_allowed_model = used == "model" && !["log", "proto"].contains(name);
+            if !is_allowed_model && !LEAF_CRATES.contains(&used) && !allowed.contains(&used) {
+                violations.push(format!("crates/{name} must not depend on fanfare-{used}"));
             }
         }
     }
-    for entry in
-        fs::read_dir(root().join("crates")).expect("crates/").flatten().filter(|entry| entry.path().is_dir())
+    for entry in fs::read_dir(root().join("crates"))
+        .expect("crates/ should be readable")
+        .flatten()
+        .filter(|entry| entry.path().is_dir())
     {
-        let name = entry.file_name().into_string().expect("UTF-8");
+        let name = entry.file_name().into_string().expect("the name should be UTF-8");
         if !listed.contains(&name) {
-            wrong.push(format!("crates/{name} is not in the list of allowed edges"));
+            violations.push(format!("crates/{name} is missing from ALLOWED_DEPENDENCIES"));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
-fn openraft_is_named_in_raft_alone() {
+fn only_the_raft_crate_uses_openraft() {
     let leaks: Vec<String> = sources()
         .iter()
-        .filter(|source| !["raft"].contains(&source.crate_name().unwrap_or_default()))
+        .filter(|source| source.crate_name() != Some("raft"))
         .filter(|source| !source.path.starts_with("tests/tidy/"))
         .flat_map(|source| {
             let named = source
-                .product()
+                .production()
                 .filter(|(_, line)| line.contains("openraft::") || line.contains("use openraft"));
             named.map(|(number, _)| format!("{}:{number}", source.path)).collect::<Vec<_>>()
         })
         .collect();
-    assert!(leaks.is_empty(), "{}", leaks.join("\n"));
+    assert!(leaks.is_empty(), "openraft is used outside crates/raft:\n{}", leaks.join("\n"));
 }
 
 #[test]
 fn partitions_are_looked_up_in_the_directory() {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for source in
         sources().iter().filter(|source| !source.is_test() && source.crate_name() != Some("cluster"))
     {
-        let holds = source
-            .product()
-            .any(|(_, line)| [": Vec<Partition>", "&[Partition]"].iter().any(|held| line.contains(held)));
-        if holds {
-            wrong.push(format!("{} holds partitions: ask fanfare_cluster::Directory", source.path));
+        let stores_partitions = source.production().any(|(_, line)| {
+            [": Vec<Partition>", "&[Partition]"].iter().any(|pattern| line.contains(pattern))
+        });
+        if stores_partitions {
+            violations.push(format!(
+                "{} stores a list of partitions. Look them up in fanfare_cluster::Directory instead.",
+                source.path
+            ));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }

@@ -1,40 +1,27 @@
-//! Files of different concerns that need each other in a circle can only be read all at once.
+//! Checks for import cycles between the top-level modules of a crate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::source::{Source, sources};
 
-/// Files of one crate, as modules, and the files that each of them names.
+/// Maps each module of a crate to the modules that it imports from.
 type Uses = BTreeMap<String, BTreeSet<String>>;
 
-/// Circles that stand, by crate. A circle may only shrink.
-const KNOWN: &[(&str, &[&str])] = &[];
-
 #[test]
-fn files_of_different_concerns_do_not_need_each_other_in_a_circle() {
-    let (mut wrong, mut seen) = (Vec::new(), BTreeSet::new());
+fn top_level_modules_have_no_import_cycles() {
+    let mut violations = Vec::new();
     for (name, uses) in crates() {
-        for circle in circles(&uses).into_iter().filter(|circle| concerns(circle) > 1) {
-            let known = KNOWN.iter().position(|(of, files)| {
-                *of == name && circle.iter().all(|file| files.contains(&file.as_str()))
-            });
-            match known {
-                Some(known) if KNOWN[known].1.len() == circle.len() => _ = seen.insert(known),
-                Some(known) => {
-                    seen.insert(known);
-                    wrong.push(format!("crates/{name}: the circle has shrunk to {circle:?}: list that"))
-                }
-                None => wrong.push(format!("crates/{name}: {circle:?}: move what they share below both")),
-            }
+        for cycle in cycles(&uses).into_iter().filter(|cycle| top_level_modules(cycle) > 1) {
+            violations.push(format!(
+                "crates/{name}: import cycle between {cycle:?}. Move the shared items into a separate module."
+            ));
         }
     }
-    let gone = (0..KNOWN.len()).filter(|known| !seen.contains(known));
-    wrong.extend(gone.map(|known| format!("{:?}: the circle is gone: take it off the list", KNOWN[known])));
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
-fn a_circle_is_found_through_grouped_imports() {
+fn grouped_imports_are_expanded_and_cycles_are_detected() {
     let text = "use crate::{a::{B, C}, d::e::F};\nuse crate::g;\n";
     assert_eq!(paths(text, "x::y").into_iter().collect::<Vec<_>>(), ["a::B", "a::C", "d::e::F", "g"]);
     let text = "use self::z::Z;\nuse super::w;\nuse super::super::v::V;\nuse std::fmt;\n";
@@ -43,7 +30,7 @@ fn a_circle_is_found_through_grouped_imports() {
         |file: &str, used: &[&str]| (file.to_owned(), used.iter().map(|&file| file.to_owned()).collect());
     let graph =
         Uses::from([uses("a", &["b::x"]), uses("b::x", &["c"]), uses("c", &["a"]), uses("d", &["a"])]);
-    assert_eq!(circles(&graph), [BTreeSet::from(["a".to_owned(), "b::x".to_owned(), "c".to_owned()])]);
+    assert_eq!(cycles(&graph), [BTreeSet::from(["a".to_owned(), "b::x".to_owned(), "c".to_owned()])]);
 }
 
 fn crates() -> BTreeMap<String, Uses> {
@@ -55,9 +42,9 @@ fn crates() -> BTreeMap<String, Uses> {
     }
     let uses = |files: &BTreeMap<String, &Source>| -> Uses {
         let used = |source: &Source| {
-            let product: String = source.product().map(|(_, line)| format!("{line}\n")).collect();
+            let production: String = source.production().map(|(_, line)| format!("{line}\n")).collect();
             let module = module(source).unwrap_or_default();
-            let used = paths(&product, &module);
+            let used = paths(&production, &module);
             used.iter().filter_map(|path| file_of(path, files)).filter(|file| *file != module).collect()
         };
         files.iter().map(|(module, source)| (module.clone(), used(source))).collect()
@@ -65,14 +52,14 @@ fn crates() -> BTreeMap<String, Uses> {
     crates.iter().map(|(name, files)| (name.clone(), uses(files))).collect()
 }
 
-/// Path of the module below the crate's root; none for the root itself, which names everything.
+/// Returns the module path relative to the crate root, or `None` for the root itself, which refers to every module.
 fn module(source: &Source) -> Option<String> {
     let (_, file) = source.path.strip_prefix("crates/")?.split_once("/src/")?;
     let module = file.strip_suffix(".rs")?.replace('/', "::");
     (module != "lib" && module != "main").then_some(module)
 }
 
-/// Paths below the crate's root that the `use` items of `module` name, groups taken apart.
+/// Returns the crate-relative paths imported by `text`, the source of `module`. Grouped imports are expanded.
 fn paths(text: &str, module: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for item in text.split("use ").skip(1) {
@@ -116,22 +103,22 @@ fn expand(prefix: &str, tree: &str, found: &mut BTreeSet<String>) {
     }
 }
 
-/// The file that holds `path`: the longest module that it begins with.
+/// Returns the module that defines `path`, which is its longest prefix in `files`.
 fn file_of(path: &str, files: &BTreeMap<String, &Source>) -> Option<String> {
     let ends = path.match_indices("::").map(|(at, _)| at).chain([path.len()]).collect::<Vec<_>>();
     ends.iter().rev().map(|&end| path[..end].to_owned()).find(|module| files.contains_key(module))
 }
 
-/// Files that reach each other, each set once.
-fn circles(uses: &Uses) -> Vec<BTreeSet<String>> {
+/// Returns the strongly connected components that contain more than one module.
+fn cycles(uses: &Uses) -> Vec<BTreeSet<String>> {
     let reached: BTreeMap<&String, BTreeSet<String>> =
         uses.keys().map(|file| (file, reach(file, uses))).collect();
-    let circle = |file: &String| -> BTreeSet<String> {
+    let cycle = |file: &String| -> BTreeSet<String> {
         let mutual = reached[file].iter().filter(|other| reached[*other].contains(file));
         mutual.cloned().collect()
     };
-    let circles: BTreeSet<_> = uses.keys().map(circle).filter(|circle| circle.len() > 1).collect();
-    circles.into_iter().collect()
+    let cycles: BTreeSet<_> = uses.keys().map(cycle).filter(|cycle| cycle.len() > 1).collect();
+    cycles.into_iter().collect()
 }
 
 fn reach(from: &str, uses: &Uses) -> BTreeSet<String> {
@@ -143,7 +130,7 @@ fn reach(from: &str, uses: &Uses) -> BTreeSet<String> {
     reached
 }
 
-/// Number of folders or files right below the crate's root that a circle spans.
-fn concerns(circle: &BTreeSet<String>) -> usize {
-    circle.iter().map(|file| file.split("::").next()).collect::<BTreeSet<_>>().len()
+/// Returns the number of top-level modules that a cycle spans.
+fn top_level_modules(cycle: &BTreeSet<String>) -> usize {
+    cycle.iter().map(|file| file.split("::").next()).collect::<BTreeSet<_>>().len()
 }
