@@ -1,8 +1,8 @@
 //! The counts and dead letters of an account's subscriptions, against all that was published and delivered.
 
 use fanfare_control::{
-    DeadLetterFilterSettings, DeadLetterSettings, DeliveryControl, ListRequest, RedriveControl, RedriveKind,
-    RedriveRequest, RedriveState, SubscriptionStats, Withdrawals,
+    DeadLetterFilterSettings, DeadLetterSettings, ListRequest, RedriveKind, RedriveRequest, RedriveState,
+    SubscriptionStats, Withdrawals,
 };
 use fanfare_delivery::DeadLetter;
 
@@ -121,7 +121,7 @@ impl<'a> Accounting<'a> {
                 filter: DeadLetterFilterSettings { ids, ..Default::default() },
                 request_id: String::new(),
             };
-            let started = RedriveControl::new(&self.node.control).start(self.account.tenant, request).await;
+            let started = self.node.control.start_redrive(self.account.tenant, request).await;
             self.world.trace.add(format_args!("{}: {what}: {started:?}", subscription.route.path));
             if started.is_ok() {
                 self.world.count(what);
@@ -151,13 +151,13 @@ impl<'a> Accounting<'a> {
 
     async fn is_redriving(&self, subscription: &RoutedSubscription) -> anyhow::Result<bool> {
         let request = ListRequest { after: None, limit: 1_000 };
-        let redrives = RedriveControl::new(&self.node.control);
-        let listed = redrives.list(self.account.tenant, Some(&subscription.id), request).await?;
+        let listed =
+            self.node.control.list_redrives(self.account.tenant, Some(&subscription.id), request).await?;
         Ok(listed.items.iter().any(|redrive| redrive.state == RedriveState::Running))
     }
 
     fn withdrawals(&self, subscription: &RoutedSubscription) -> anyhow::Result<Withdrawals> {
-        Ok(RedriveControl::new(&self.node.control).withdrawals(self.account.tenant, &subscription.id)?)
+        Ok(self.node.control.withdrawals(self.account.tenant, &subscription.id)?)
     }
 
     /// The events of `letters`, each of which has one, and the reasons.
@@ -173,7 +173,7 @@ impl<'a> Accounting<'a> {
     }
 
     fn stats(&self, subscription: &RoutedSubscription) -> anyhow::Result<SubscriptionStats> {
-        Ok(DeliveryControl::new(&self.node.control).stats(self.account.tenant, &subscription.id)?)
+        Ok(self.node.control.subscription_stats(self.account.tenant, &subscription.id)?)
     }
 
     async fn letters(&self, subscription: &RoutedSubscription) -> anyhow::Result<Vec<DeadLetter>> {
@@ -182,9 +182,8 @@ impl<'a> Accounting<'a> {
             DeadLetterSettings { subscription_id: Some(subscription.id.clone()), ..Default::default() };
         loop {
             let request = ListRequest { after, limit: 100 };
-            let page = DeliveryControl::new(&self.node.control)
-                .list_dead_letters(self.account.tenant, wanted.clone(), request)
-                .await?;
+            let page =
+                self.node.control.list_dead_letters(self.account.tenant, wanted.clone(), request).await?;
             letters.extend(page.items);
             after = page.next;
             if after.is_none() {

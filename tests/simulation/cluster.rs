@@ -17,7 +17,6 @@ use std::{
 };
 
 use anyhow::ensure;
-use fanfare_control::DeliveryControl;
 use fanfare_model::{PartitionId, ReplicaId};
 use fanfare_raft::memory::MemoryNetwork;
 use futures_util::future::try_join_all;
@@ -281,8 +280,7 @@ impl Cluster {
             }
             for account in accounts {
                 for subscription in &account.subscriptions {
-                    let stats =
-                        DeliveryControl::new(&life.node.control).stats(account.tenant, &subscription.id)?;
+                    let stats = life.node.control.subscription_stats(account.tenant, &subscription.id)?;
                     ensure!(stats.pending == 0, "node {number}: {} has {stats:?}", subscription.route.path);
                 }
             }

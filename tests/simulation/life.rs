@@ -7,7 +7,6 @@ use std::{
 };
 
 use fanfare_catalog::{NewKey, Tenant};
-use fanfare_control::DeliveryControl;
 use fanfare_environment::{Environment, Simulation};
 use fanfare_ingest::{ReadError, ReadRefusal};
 use fanfare_model::PartitionId;
@@ -397,7 +396,7 @@ impl Running {
         published
             && matched
             && subscriptions(accounts).all(|(tenant, id)| {
-                DeliveryControl::new(&node.control).stats(tenant, id).is_ok_and(|stats| stats.pending == 0)
+                node.control.subscription_stats(tenant, id).is_ok_and(|stats| stats.pending == 0)
             })
     }
 
@@ -405,9 +404,8 @@ impl Running {
         let producers = self.world.producers.lock();
         let pending: Vec<&[EventName]> =
             producers_of(&producers, accounts).map(|producer| producer.pending()).collect();
-        let stats: Vec<_> = subscriptions(accounts)
-            .map(|(tenant, id)| DeliveryControl::new(&node.control).stats(tenant, id))
-            .collect();
+        let stats: Vec<_> =
+            subscriptions(accounts).map(|(tenant, id)| node.control.subscription_stats(tenant, id)).collect();
         let roles: Vec<Option<Role>> = (0..PARTITIONS)
             .map(|index| Some(*node.directory.local(PartitionId::events(index)).ok()?.role().borrow()))
             .collect();

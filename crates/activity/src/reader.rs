@@ -5,7 +5,7 @@ use std::{ops::Range, time::Duration};
 use fanfare_catalog::{Catalog, View};
 use fanfare_cluster::{Directory, RouteError};
 use fanfare_model::{AccountId, Offset, Stream, Timestamp};
-use fanfare_partition::{BackwardRead, Partition, ReadError, read_backwards};
+use fanfare_partition::{BackwardRead, Partition, ReadError};
 use tokio::time::timeout;
 
 use crate::{
@@ -106,7 +106,7 @@ async fn page<R: ActivityRecord>(
     let (mut end, mut records, mut size_bytes) = (end.unwrap_or(possible.end), Vec::new(), 0);
     for _ in 0..READS_MAX {
         let Some((start, label)) = parts.into_iter().find(|(start, _)| *start < end) else { break };
-        let chunk = read_backwards(partition, BackwardRead { account, label, start, end }).await?;
+        let chunk = partition.read_backwards(BackwardRead { account, label, start, end }).await?;
         for stored in chunk.events.iter().filter(|stored| !filter.skips(stored, &times)) {
             let offsets = stored.offset..stored.offset.plus(1);
             let Some(record) = record::decode::<R>(&stored.bytes) else {

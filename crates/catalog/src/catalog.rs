@@ -19,7 +19,6 @@ use fanfare_raft::{
 use tokio::{sync::watch, time};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub use self::assignment::ReplicaAssignment;
 use crate::{
     Actor, ChangeError, EncryptionKeys, OpenError, RequestId, Tenant, View, ViewStart, ViewStorage,
     change_proposer::{ChangeProposer, RETRY},
@@ -181,7 +180,7 @@ impl Catalog {
             conditions: None,
             actor: None,
         };
-        let broker = catalog.assignment().register(identity).await.map_err(OpenError::Join)?;
+        let broker = catalog.register(identity).await.map_err(OpenError::Join)?;
         catalog.shared.broker.get_or_init(|| broker);
         Ok(catalog)
     }
@@ -193,12 +192,6 @@ impl Catalog {
     #[must_use]
     pub fn broker(&self) -> BrokerId {
         *self.shared.broker.get().expect("opening registers the broker")
-    }
-
-    /// Changes of brokers and their replicas.
-    #[must_use]
-    pub fn assignment(&self) -> ReplicaAssignment<'_> {
-        ReplicaAssignment(self)
     }
 
     /// The members of the catalog's own group; replica and node have the same number.

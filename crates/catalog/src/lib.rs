@@ -36,7 +36,7 @@ mod view_store;
 pub use account::{Account, Shard};
 pub use api_key::{ApiKey, Role};
 pub use audit::{Actor, AuditRecord};
-pub use catalog::{Catalog, CatalogOptions, ReplicaAssignment};
+pub use catalog::{Catalog, CatalogOptions};
 pub use cluster::{AccountLimits, Broker, ClusterView, FORMAT_VERSION, OwnLimits, PlacedReplica};
 pub use cluster_change::ClusterChange;
 pub use encryption::{DecryptionError, EncryptionKeys, EncryptionKeysError};

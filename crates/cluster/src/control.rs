@@ -163,7 +163,7 @@ impl ClusterControl {
         if let Some(leaderless) = partitions.iter().find(|partition| partition.leader.is_none()) {
             return Err(MembershipChangeError::Leaderless { partition: leaderless.partition });
         }
-        let new = self.catalog.assignment().replace_broker(node, address.unwrap_or(&old.address)).await?;
+        let new = self.catalog.replace_broker(node, address.unwrap_or(&old.address)).await?;
         tracing::info!(old = %node, new = %new.id, address = new.address, "another node is to take a node's place");
         Ok(new)
     }

@@ -9,7 +9,7 @@ use fanfare_catalog::{
 use fanfare_model::{PartitionId, ReplicaId, Stream};
 use fanfare_partition::{
     AppendLimit, AppendLimits, Budgets, DiskCondition, Member, Partition, PartitionOptions, PartitionReplica,
-    disk_reserve_bytes, is_to_be_replaced,
+    disk_reserve_bytes,
 };
 use fanfare_raft::Host;
 use futures_util::future::{join_all, try_join_all};
@@ -221,7 +221,7 @@ async fn place_missing(parts: &ReplicasParts) -> Result<u32, ChangeError> {
         parts.streams.iter().filter(|stream| stream.stream.format_version() <= cluster.format_version);
     let streams: Vec<_> = known.map(|stream| (stream.stream, stream.partitions)).collect();
     for (broker, partitions) in placement::missing(&cluster, &streams, parts.replication) {
-        parts.catalog.assignment().assign_replicas(broker, partitions).await?;
+        parts.catalog.assign_replicas(broker, partitions).await?;
     }
     Ok(cluster.format_version)
 }
@@ -306,10 +306,10 @@ impl Keeper {
     async fn replace_damaged(&self) -> bool {
         let mut is_whole = true;
         for (partition, open) in &self.open {
-            if is_to_be_replaced(&open.partition).await {
+            if open.partition.needs_replacement().await {
                 is_whole = false;
                 let id = open.id;
-                match self.parts.catalog.assignment().replace_replica(*partition, id).await {
+                match self.parts.catalog.replace_replica(*partition, id).await {
                     Ok(()) => {
                         tracing::warn!(%partition, %id, "a replica is damaged; another takes its place and is filled from the other nodes");
                     }

@@ -16,7 +16,7 @@ pub(crate) async fn run(directory: Directory) {
     loop {
         sleep(INTERVAL).await;
         for partition in directory.all_local() {
-            fanfare_partition::scrub(&partition, BYTES_PER_SECOND).await;
+            partition.scrub(BYTES_PER_SECOND).await;
         }
     }
 }

@@ -11,33 +11,27 @@ use crate::{
     list::{ListRequest, Listed},
 };
 
-/// The accounts that a tenant reaches: all of them for an operator, else its own and those that belong to it.
-pub struct AccountControl<'a> {
-    control: &'a Control,
-    tenant: Tenant,
-}
-
-impl<'a> AccountControl<'a> {
-    #[must_use]
-    pub fn new(control: &'a Control, tenant: Tenant) -> Self {
-        Self { control, tenant }
-    }
-
+impl Control {
     /// Makes an account, or a subaccount of `parent_id`. An admin makes subaccounts of its own account, and need not name it.
     ///
     /// # Errors
     /// If the tenant has no such account, that one is a subaccount itself, or the catalog refuses the change.
-    pub async fn create(&self, name: &str, parent_id: &str) -> Result<Arc<Account>, ControlError> {
-        if parent_id.is_empty() && self.tenant.role() == Role::Operator {
-            return Ok(self.control.catalog.by(self.tenant).create_account(name).await?);
+    pub async fn create_account(
+        &self,
+        tenant: Tenant,
+        name: &str,
+        parent_id: &str,
+    ) -> Result<Arc<Account>, ControlError> {
+        if parent_id.is_empty() && tenant.role() == Role::Operator {
+            return Ok(self.catalog.by(tenant).create_account(name).await?);
         }
         let parent = if parent_id.is_empty() {
-            self.tenant.account()
+            tenant.account()
         } else {
             let id = parse_id::<AccountId>("account.parent_id", parent_id)?;
-            self.control.account_in_reach(self.tenant, id)?
+            self.account_in_reach(tenant, id)?
         };
-        Ok(self.control.catalog.by(self.tenant).create_subaccount(parent, name).await?)
+        Ok(self.catalog.by(tenant).create_subaccount(parent, name).await?)
     }
 
     /// Deletes an account with all that it owns. Its events stay in the log until they expire; only a subscription of its
@@ -45,34 +39,36 @@ impl<'a> AccountControl<'a> {
     ///
     /// # Errors
     /// If the tenant has no such account but its own, or that one has subaccounts or a live operator key.
-    pub async fn delete(&self, id: &str) -> Result<(), ControlError> {
-        let id = self.control.account_in_reach(self.tenant, parse_id::<AccountId>("id", id)?)?;
-        if id == self.tenant.account() {
+    pub async fn delete_account(&self, tenant: Tenant, id: &str) -> Result<(), ControlError> {
+        let id = self.account_in_reach(tenant, parse_id::<AccountId>("id", id)?)?;
+        if id == tenant.account() {
             let problem = "is the account of the key that asks: use a key of another one";
             return Err(FieldViolation::new("id", problem).into());
         }
-        Ok(self.control.catalog.by(self.tenant).delete_account(id).await?)
+        Ok(self.catalog.by(tenant).delete_account(id).await?)
     }
 
     /// # Errors
     /// If the tenant has no such account.
-    pub fn find(&self, id: &str) -> Result<Account, ControlError> {
-        let id = self.control.account_in_reach(self.tenant, parse_id::<AccountId>("id", id)?)?;
-        let view = self.control.catalog.view();
+    pub fn find_account(&self, tenant: Tenant, id: &str) -> Result<Account, ControlError> {
+        let id = self.account_in_reach(tenant, parse_id::<AccountId>("id", id)?)?;
+        let view = self.catalog.view();
         Ok(view.account(id).ok_or_else(|| unknown(id))?.account.clone())
     }
 
     /// The accounts in the tenant's reach: all of them for an operator, else its own and those that belong to it.
     #[must_use]
-    pub fn list(&self, request: &ListRequest<AccountId>) -> Listed<Account, AccountId> {
-        let view = self.control.catalog.view();
+    pub fn list_accounts(
+        &self,
+        tenant: Tenant,
+        request: &ListRequest<AccountId>,
+    ) -> Listed<Account, AccountId> {
+        let view = self.catalog.view();
         let accounts = view.accounts.range((request.start(), Bound::Unbounded));
-        let reached = accounts.filter(|(id, _)| reaches(&view, self.tenant, **id));
+        let reached = accounts.filter(|(id, _)| reaches(&view, tenant, **id));
         request.page(reached.map(|(id, view)| (*id, view.account.clone())))
     }
-}
 
-impl Control {
     /// The account that a request of `tenant` names by `id`, or its own if that is empty.
     pub(crate) fn named_account(&self, tenant: Tenant, id: &str) -> Result<AccountId, ControlError> {
         if id.is_empty() {

@@ -5,21 +5,19 @@ use fanfare_activity::{
     RecordFilter,
 };
 use fanfare_catalog::{AuditRecord, Tenant};
-use fanfare_delivery::{EventStatus, event_status};
+use fanfare_delivery::EventStatus;
 use fanfare_model::{EventIdHash, Offset, SinkId, SubscriptionId, Timestamp};
 
 use crate::{
     control::{Control, parse_id},
     dead_letters::unreadable,
-    deliveries::DeliveryControl,
     error::{ControlError, FieldViolation, Unreadable},
     list::{ListRequest, Listed},
 };
 
-/// One page of a log, the newest first. A page may be short or empty before the end of the list.
-pub struct ActivityList<'a> {
-    pub control: &'a Control,
-    pub tenant: Tenant,
+/// The time range and page to read from an activity log. Records are returned newest first, and a page may be short or
+/// empty even if more pages follow.
+pub struct ActivityRequest {
     /// Inclusive.
     pub from: Option<Timestamp>,
     pub before: Option<Timestamp>,
@@ -50,45 +48,65 @@ impl RouteFilter {
     }
 }
 
-impl ActivityList<'_> {
+impl Control {
     /// Attempts with one of `outcomes`, or with any if there is none.
     ///
     /// # Errors
     /// If the log cannot be read here.
-    pub async fn attempts(
-        self,
+    pub async fn list_attempts(
+        &self,
+        tenant: Tenant,
+        request: ActivityRequest,
         route: RouteFilter,
         event_id: Option<&str>,
         outcomes: &[AttemptOutcome],
     ) -> Result<Listed<AttemptRecord, u64>, ControlError> {
-        self.read(AttemptFilter::new(route.subscription, route.sink, event_id, outcomes)).await
+        self.read_activity(
+            tenant,
+            request,
+            AttemptFilter::new(route.subscription, route.sink, event_id, outcomes),
+        )
+        .await
     }
 
     /// # Errors
     /// If the log cannot be read here.
-    pub async fn errors(self, route: RouteFilter) -> Result<Listed<ErrorRecord, u64>, ControlError> {
-        self.read(|error: &ErrorRecord| route.takes(error.subscription, error.sink)).await
+    pub async fn list_errors(
+        &self,
+        tenant: Tenant,
+        request: ActivityRequest,
+        route: RouteFilter,
+    ) -> Result<Listed<ErrorRecord, u64>, ControlError> {
+        self.read_activity(tenant, request, |error: &ErrorRecord| route.takes(error.subscription, error.sink))
+            .await
     }
 
     /// Changes of the object with this id or name, and those that were made with it, if it is a key.
     ///
     /// # Errors
     /// If the log cannot be read here.
-    pub async fn audit(self, name: Option<&str>) -> Result<Listed<AuditRecord, u64>, ControlError> {
+    pub async fn list_audit_records(
+        &self,
+        tenant: Tenant,
+        request: ActivityRequest,
+        name: Option<&str>,
+    ) -> Result<Listed<AuditRecord, u64>, ControlError> {
         let key = name.and_then(|name| name.parse().ok());
-        self.read(|change: &AuditRecord| {
+        self.read_activity(tenant, request, |change: &AuditRecord| {
             name.is_none_or(|name| name == change.name) || key == Some(change.actor.key)
         })
         .await
     }
 
-    async fn read<R: ActivityRecord>(
-        self,
+    async fn read_activity<R: ActivityRecord>(
+        &self,
+        tenant: Tenant,
+        request: ActivityRequest,
         filter: impl RecordFilter<R>,
     ) -> Result<Listed<R, u64>, ControlError> {
-        let Self { control, tenant, from, before, page: ListRequest { after, limit } } = self;
+        let ActivityRequest { from, before, page: ListRequest { after, limit } } = request;
         let query = ActivityQuery { account: tenant.account(), from, before, end: after.map(Offset), limit };
-        match control.delivery.activity().list(query, filter).await {
+        match self.delivery.activity().list(query, filter).await {
             Ok(page) => Ok(Listed { items: page.records, next: page.next.map(|next| next.0) }),
             Err(error @ ActivityError::NotKept) => Err(FieldViolation::new("log", error.to_string()).into()),
             Err(ActivityError::Route(elsewhere)) => Err(elsewhere.into()),
@@ -97,9 +115,7 @@ impl ActivityList<'_> {
             }
         }
     }
-}
 
-impl DeliveryControl<'_> {
     /// # Errors
     /// If a field is empty, the account has no such subscription, or its logs cannot be read here.
     pub async fn event_status(
@@ -114,7 +130,7 @@ impl DeliveryControl<'_> {
                 return Err(FieldViolation::required(field).into());
             }
         }
-        let stored = self.control.stored_subscription(tenant, parse_id("subscription_id", subscription)?)?;
-        event_status(&self.control.delivery, &stored, EventIdHash::of(source, id)).await.map_err(unreadable)
+        let stored = self.stored_subscription(tenant, parse_id("subscription_id", subscription)?)?;
+        self.delivery.event_status(&stored, EventIdHash::of(source, id)).await.map_err(unreadable)
     }
 }

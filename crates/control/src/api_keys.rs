@@ -32,41 +32,36 @@ pub struct CreatedApiKey {
     pub secret: Option<Secret>,
 }
 
-/// The keys that a tenant reaches.
-pub struct ApiKeyControl<'a> {
-    pub control: &'a Control,
-    pub tenant: Tenant,
-}
-
-impl ApiKeyControl<'_> {
+impl Control {
     /// Makes a key of the account `account_id`, or of the tenant's own if that is empty.
     ///
     /// # Errors
     /// If a field is wrong, there is no such account, the role has more rights than the tenant's, or the catalog refuses the
     /// change.
-    pub async fn create(
+    pub async fn create_api_key(
         &self,
+        tenant: Tenant,
         account_id: &str,
         settings: ApiKeySettings,
     ) -> Result<CreatedApiKey, ControlError> {
-        let account = self.control.named_account(self.tenant, account_id)?;
+        let account = self.named_account(tenant, account_id)?;
         let ApiKeySettings { description, role, expires, signs_webhooks } = settings;
-        check_role(self.tenant, role)?;
-        if expires.is_some_and(|expires| expires <= self.now()) && !self.control.catalog.is_repeat() {
+        check_role(tenant, role)?;
+        if expires.is_some_and(|expires| expires <= self.now()) && !self.catalog.is_repeat() {
             return Err(FieldViolation::new("api_key.expire_time", "is past").into());
         }
-        let mut new = NewKey::generate(&**self.control.environment.random(), role);
+        let mut new = NewKey::generate(&**self.environment.random(), role);
         (new.description, new.expires, new.signs_webhooks) = (description, expires, signs_webhooks);
-        let key = self.control.catalog.by(self.tenant).create_key(account, &new).await?;
+        let key = self.catalog.by(tenant).create_key(account, &new).await?;
         Ok(answer(key, new))
     }
 
     /// # Errors
     /// If the tenant has no such key.
-    pub fn get(&self, id: &str) -> Result<Arc<ApiKey>, ControlError> {
+    pub fn api_key(&self, tenant: Tenant, id: &str) -> Result<Arc<ApiKey>, ControlError> {
         let id = parse_id::<KeyId>("id", id)?;
-        let view = self.control.catalog.view();
-        let found = view.key(id).filter(|key| reaches(&view, self.tenant, key.account)).cloned();
+        let view = self.catalog.view();
+        let found = view.key(id).filter(|key| reaches(&view, tenant, key.account)).cloned();
         Ok(found.ok_or_else(|| ChangeError::NotFound { kind: ObjectKind::ApiKey, name: id.to_string() })?)
     }
 
@@ -74,13 +69,14 @@ impl ApiKeyControl<'_> {
     ///
     /// # Errors
     /// If there is no such account.
-    pub fn list(
+    pub fn list_api_keys(
         &self,
+        tenant: Tenant,
         account_id: &str,
         request: &ListRequest<KeyId>,
     ) -> Result<Listed<Arc<ApiKey>, KeyId>, ControlError> {
-        let account = self.control.named_account(self.tenant, account_id)?;
-        let view = self.control.catalog.view();
+        let account = self.named_account(tenant, account_id)?;
+        let view = self.catalog.view();
         let keys = &view.account(account).ok_or(ControlError::AccountGone)?.keys;
         let keys = keys.range((request.start(), Bound::Unbounded));
         Ok(request.page(keys.map(|(id, key)| (*id, key.clone()))))
@@ -92,8 +88,9 @@ impl ApiKeyControl<'_> {
     /// # Errors
     /// If `overlap_ms` is too long, there is no such key, it has ended, was rotated before or is not as `etag` says, has more
     /// rights than the tenant's, or the catalog refuses the change.
-    pub async fn rotate(
+    pub async fn rotate_api_key(
         &self,
+        tenant: Tenant,
         id: &str,
         overlap_ms: Option<u64>,
         etag: &str,
@@ -102,15 +99,14 @@ impl ApiKeyControl<'_> {
         if overlap_ms > OVERLAP_MAX_MS {
             return Err(FieldViolation::new("expire_after", "is more than 30 days").into());
         }
-        let stored = self.get(id)?;
-        check_role(self.tenant, stored.role)?;
-        let catalog = self.control.catalog_at(self.tenant, etag, &*stored)?;
-        let mut successor = NewKey::generate(&**self.control.environment.random(), stored.role);
+        let stored = self.api_key(tenant, id)?;
+        check_role(tenant, stored.role)?;
+        let catalog = self.catalog_at(tenant, etag, &*stored)?;
+        let mut successor = NewKey::generate(&**self.environment.random(), stored.role);
         (successor.description, successor.expires) = (stored.description.clone(), stored.expires);
         successor.signs_webhooks = stored.signing_secret.is_some();
         let overlap_ends = (overlap_ms > 0).then(|| Timestamp(self.now().0.saturating_add(overlap_ms)));
-        let key =
-            catalog.by(self.tenant).rotate_key(stored.account, stored.id, &successor, overlap_ends).await?;
+        let key = catalog.by(tenant).rotate_key(stored.account, stored.id, &successor, overlap_ends).await?;
         Ok(answer(key, successor))
     }
 
@@ -119,15 +115,20 @@ impl ApiKeyControl<'_> {
     /// # Errors
     /// If there is no such key, it is not as `etag` says, has more rights than the tenant's, or is the last one of an
     /// operator.
-    pub async fn revoke(&self, id: &str, etag: &str) -> Result<Arc<ApiKey>, ControlError> {
-        let stored = self.get(id)?;
-        check_role(self.tenant, stored.role)?;
-        let catalog = self.control.catalog_at(self.tenant, etag, &*stored)?;
-        Ok(catalog.by(self.tenant).revoke_key(stored.account, stored.id).await?)
+    pub async fn revoke_api_key(
+        &self,
+        tenant: Tenant,
+        id: &str,
+        etag: &str,
+    ) -> Result<Arc<ApiKey>, ControlError> {
+        let stored = self.api_key(tenant, id)?;
+        check_role(tenant, stored.role)?;
+        let catalog = self.catalog_at(tenant, etag, &*stored)?;
+        Ok(catalog.by(tenant).revoke_key(stored.account, stored.id).await?)
     }
 
     fn now(&self) -> Timestamp {
-        Timestamp(self.control.environment.clock().unix_ms())
+        Timestamp(self.environment.clock().unix_ms())
     }
 }
 

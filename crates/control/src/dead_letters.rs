@@ -9,8 +9,7 @@ use fanfare_delivery::{
 use fanfare_model::{SubscriptionId, Timestamp};
 
 use crate::{
-    control::{check_name, parse_id},
-    deliveries::DeliveryControl,
+    control::{Control, check_name, parse_id},
     error::{ControlError, FieldViolation, Unreadable},
     list::{ListRequest, Listed},
 };
@@ -33,7 +32,7 @@ pub struct DeadLetterSettings {
     pub order: DeadLetterOrder,
 }
 
-impl DeliveryControl<'_> {
+impl Control {
     /// Chosen dead letters of the account. Dead letters outlive their subscription, so it need not exist any more. Keys of
     /// the list are opaque. A page may be short or empty before the end of the list.
     ///
@@ -51,8 +50,7 @@ impl DeliveryControl<'_> {
         let (filter, order) = (wanted.filter.parse()?, wanted.order);
         let ListRequest { after, limit } = request;
         let query = DeadLetterQuery { subscription, filter, order, limit, after };
-        let page =
-            self.control.delivery.list_dead_letters(tenant.account(), query).await.map_err(unreadable)?;
+        let page = self.delivery.list_dead_letters(tenant.account(), query).await.map_err(unreadable)?;
         Ok(Listed { items: page.letters, next: page.next })
     }
 
@@ -63,8 +61,7 @@ impl DeliveryControl<'_> {
             return Err(FieldViolation::required("id").into());
         }
         check_name("id", id)?;
-        let dead_letter =
-            self.control.delivery.dead_letter(tenant.account(), id).await.map_err(unreadable)?;
+        let dead_letter = self.delivery.dead_letter(tenant.account(), id).await.map_err(unreadable)?;
         dead_letter.ok_or_else(|| ControlError::DeadLetterUnknown { id: id.to_owned() })
     }
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::Bound};
 
 use fanfare_catalog::{ChangeError, ObjectKind, Tenant};
-use fanfare_delivery::{SubscriptionStats, draining_sink};
+use fanfare_delivery::SubscriptionStats;
 use fanfare_model::{SinkId, SubscriptionId};
 
 use crate::{
@@ -12,23 +12,13 @@ use crate::{
     list::{ListRequest, Listed},
 };
 
-/// Control of what deliveries tell.
-pub struct DeliveryControl<'a> {
-    pub(crate) control: &'a Control,
-}
-
-impl<'a> DeliveryControl<'a> {
-    #[must_use]
-    pub fn new(control: &'a Control) -> Self {
-        Self { control }
-    }
-
+impl Control {
     /// Returns when the numbers that this node tells have everything that was acknowledged, through whatever node.
     ///
     /// # Errors
     /// If a partition of the account has no leader, or is on another node.
-    pub async fn ensure_linearizable(&self, tenant: Tenant) -> Result<(), ControlError> {
-        Ok(self.control.delivery.recovered(tenant.account()).await?)
+    pub async fn ensure_stats_linearizable(&self, tenant: Tenant) -> Result<(), ControlError> {
+        Ok(self.delivery.recovered(tenant.account()).await?)
     }
 
     /// Counts of a subscription's events by outcome, and the state of its deliveries. Those of a deleted subscription can
@@ -36,48 +26,52 @@ impl<'a> DeliveryControl<'a> {
     ///
     /// # Errors
     /// If the account has no such subscription, or a partition of the account is damaged or on another node.
-    pub fn stats(&self, tenant: Tenant, id: &str) -> Result<SubscriptionStats, ControlError> {
+    pub fn subscription_stats(&self, tenant: Tenant, id: &str) -> Result<SubscriptionStats, ControlError> {
         let id = parse_id::<SubscriptionId>("id", id)?;
         self.check_outcomes(tenant)?;
         let unknown = || ChangeError::NotFound { kind: ObjectKind::Subscription, name: id.to_string() };
-        Ok(self.control.delivery.stats(tenant.account(), id)?.ok_or_else(unknown)?)
+        Ok(self.delivery.stats(tenant.account(), id)?.ok_or_else(unknown)?)
     }
 
-    /// As [`Self::stats`], with the time to loss also where this node does not lead.
+    /// As [`Self::subscription_stats`], with the time to loss also where this node does not lead.
     ///
     /// # Errors
-    /// As [`Self::stats`].
-    pub async fn timed_stats(&self, tenant: Tenant, id: &str) -> Result<SubscriptionStats, ControlError> {
-        let mut stats = self.stats(tenant, id)?;
-        stats.read_times(&self.control.delivery, parse_id("id", id)?).await;
+    /// As [`Self::subscription_stats`].
+    pub async fn timed_subscription_stats(
+        &self,
+        tenant: Tenant,
+        id: &str,
+    ) -> Result<SubscriptionStats, ControlError> {
+        let mut stats = self.subscription_stats(tenant, id)?;
+        stats.read_times(&self.delivery, parse_id("id", id)?).await;
         Ok(stats)
     }
 
     /// The earlier sink that pending events of the subscription still go to.
     #[must_use]
     pub fn draining_sink(&self, tenant: Tenant, id: &str) -> Option<SinkId> {
-        draining_sink(&self.control.delivery, tenant.account(), id.parse().ok()?)
+        self.delivery.draining_sink(tenant.account(), id.parse().ok()?)
     }
 
-    /// All stats that [`Self::timed_stats`] answers, by the id of the subscription.
+    /// All stats that [`Self::timed_subscription_stats`] answers, by the id of the subscription.
     ///
     /// # Errors
     /// If a partition of the account is damaged or on another node.
-    pub async fn list_stats(
+    pub async fn list_subscription_stats(
         &self,
         tenant: Tenant,
         request: &ListRequest<SubscriptionId>,
     ) -> Result<Listed<(SubscriptionId, SubscriptionStats), SubscriptionId>, ControlError> {
         self.check_outcomes(tenant)?;
-        let mut ids: BTreeSet<_> = self.control.account(tenant)?.subscriptions.keys().copied().collect();
-        ids.extend(self.control.delivery.deleted(tenant.account()));
+        let mut ids: BTreeSet<_> = self.account(tenant)?.subscriptions.keys().copied().collect();
+        ids.extend(self.delivery.deleted(tenant.account()));
         let mut found = Vec::new();
         for id in ids.range((request.start(), Bound::Unbounded)) {
             if found.len() > request.limit {
                 break;
             }
-            if let Some(mut stats) = self.control.delivery.stats(tenant.account(), *id)? {
-                stats.read_times(&self.control.delivery, *id).await;
+            if let Some(mut stats) = self.delivery.stats(tenant.account(), *id)? {
+                stats.read_times(&self.delivery, *id).await;
                 found.push((*id, (*id, stats)));
             }
         }
@@ -85,7 +79,7 @@ impl<'a> DeliveryControl<'a> {
     }
 
     fn check_outcomes(&self, tenant: Tenant) -> Result<(), ControlError> {
-        match self.control.delivery.damage(tenant.account()) {
+        match self.delivery.damage(tenant.account()) {
             Some(damage) => Err(ControlError::Damaged { damage, consequence: Unreadable::OutcomesUnknown }),
             None => Ok(()),
         }

@@ -34,7 +34,7 @@ impl Control {
         settings: EventTypeSettings,
     ) -> Result<Arc<EventType>, ControlError> {
         if settings.is_system {
-            check_system_change(self, tenant)?;
+            self.check_system_change(tenant)?;
         }
         let status = settings.status.unwrap_or(EventTypeStatus::Available);
         Ok(self.catalog.create_event_type(tenant, with_status(settings, status)).await?)
@@ -78,7 +78,7 @@ impl Control {
             let stored = self.event_type(tenant, name)?;
             let settings = change(&stored)?;
             if stored.is_system || settings.is_system {
-                check_system_change(self, tenant)?;
+                self.check_system_change(tenant)?;
             }
             let status = settings.status.ok_or_else(|| FieldViolation::required("event_type.status"))?;
             let expected = Some(rounds.expected(&*stored)?);
@@ -99,16 +99,17 @@ impl Control {
     ) -> Result<(), ControlError> {
         let stored = self.event_type(tenant, name)?;
         if stored.is_system {
-            check_system_change(self, tenant)?;
+            self.check_system_change(tenant)?;
         }
         Ok(self.catalog_at(tenant, etag, &*stored)?.delete_event_type(tenant, name).await?)
     }
-}
 
-/// Refuses a change of a system type or of its schema, which all accounts would feel, to all but the operators that own them.
-pub(crate) fn check_system_change(control: &Control, tenant: Tenant) -> Result<(), ControlError> {
-    let is_owner = control.account(tenant)?.system.owner.is_none_or(|owner| owner == tenant.account());
-    if is_owner && tenant.role() == Role::Operator { Ok(()) } else { Err(ControlError::SystemType) }
+    /// Checks that the tenant may change system event types and their schemas. These affect every account, so only operators
+    /// of the owning account may change them.
+    pub(crate) fn check_system_change(&self, tenant: Tenant) -> Result<(), ControlError> {
+        let is_owner = self.account(tenant)?.system.owner.is_none_or(|owner| owner == tenant.account());
+        if is_owner && tenant.role() == Role::Operator { Ok(()) } else { Err(ControlError::SystemType) }
+    }
 }
 
 fn with_status(settings: EventTypeSettings, status: EventTypeStatus) -> NewEventType {

@@ -41,21 +41,19 @@ pub use fanfare_delivery::{
 pub use fanfare_sinks::{ConfigError, Delivery, event_json};
 
 pub use self::{
-    accounts::AccountControl,
-    activity::{ActivityList, RouteFilter},
-    api_keys::{ApiKeyControl, ApiKeySettings, CreatedApiKey},
+    activity::{ActivityRequest, RouteFilter},
+    api_keys::{ApiKeySettings, CreatedApiKey},
     authenticator::Authenticator,
     control::{CompatibilityCheck, Control},
     dead_letters::{DeadLetterFilterSettings, DeadLetterSettings},
-    deliveries::DeliveryControl,
     error::{ControlError, FieldViolation, Unreadable},
     etag::Resource,
     event_types::EventTypeSettings,
-    limits::{LimitsControl, LimitsView},
+    limits::LimitsView,
     list::{ListRequest, Listed},
-    redrives::{RedriveControl, RedriveRequest},
-    schemas::{NewSchema, VersionedSchema, schema_document, subscriptions_of_schema},
-    sinks::{KinesisSettings, SinkKind, SinkSettings, TwilioSegmentSettings, WebhookSettings, test_sink},
+    redrives::RedriveRequest,
+    schemas::{NewSchema, VersionedSchema},
+    sinks::{KinesisSettings, SinkKind, SinkSettings, TwilioSegmentSettings, WebhookSettings},
     subscriptions::{
         DeletedSubscription, Selector, SelectorVersion, SubscriptionSettings, SubscriptionStatus,
     },

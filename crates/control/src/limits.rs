@@ -1,4 +1,4 @@
-//! Limits of accounts. Operators change them: whoever calls [`LimitsControl::update`] has checked that.
+//! Account limits. Callers of [`Control::update_account_limits`] must check that the tenant is an operator.
 
 use fanfare_catalog::{AccountLimits, ClusterChange, OwnLimits, Role, Tenant};
 use fanfare_model::AccountId;
@@ -11,12 +11,6 @@ use crate::{
 /// A partition gives an account's bytes back in steps of 64 MiB: below two of them, an account might never get room again.
 const RETAINED_BYTES_MIN: u64 = 128 << 20;
 
-/// Control of the most that one account may have.
-pub struct LimitsControl<'a> {
-    control: &'a Control,
-    tenant: Tenant,
-}
-
 /// The limits of an account, or of every account that has none of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitsView {
@@ -26,20 +20,15 @@ pub struct LimitsView {
     pub own: OwnLimits,
 }
 
-impl<'a> LimitsControl<'a> {
-    #[must_use]
-    pub fn new(control: &'a Control, tenant: Tenant) -> Self {
-        Self { control, tenant }
-    }
-
+impl Control {
     /// Limits of the account `id`. If that is empty: for operators, of every account without its own; for others, of theirs.
     ///
     /// # Errors
     /// If there is no such account.
-    pub fn find(&self, id: &str) -> Result<LimitsView, ControlError> {
-        let view = self.control.catalog.view();
+    pub fn account_limits(&self, tenant: Tenant, id: &str) -> Result<LimitsView, ControlError> {
+        let view = self.catalog.view();
         let cluster = &view.cluster;
-        let Some(account) = self.account(id)? else {
+        let Some(account) = self.limits_scope(tenant, id)? else {
             return Ok(LimitsView { limits: cluster.limits, own: OwnLimits::default() });
         };
         let own = cluster.own_limits.get(&account).copied().unwrap_or_default();
@@ -51,13 +40,14 @@ impl<'a> LimitsControl<'a> {
     ///
     /// # Errors
     /// If there is no such account, a limit is too low, or the catalog does not take the change.
-    pub async fn update(
+    pub async fn update_account_limits(
         &self,
+        tenant: Tenant,
         id: &str,
         change: impl FnOnce(OwnLimits) -> OwnLimits,
     ) -> Result<LimitsView, ControlError> {
-        let (stored, catalog) = (self.find(id)?, self.control.catalog.by(self.tenant));
-        let account = self.account(id)?;
+        let (stored, catalog) = (self.account_limits(tenant, id)?, self.catalog.by(tenant));
+        let account = self.limits_scope(tenant, id)?;
         let limits = change(if account.is_some() { stored.own } else { stored.limits.into() });
         if limits.retained_bytes_max.is_some_and(|bytes| bytes < RETAINED_BYTES_MIN) {
             let problem =
@@ -68,14 +58,14 @@ impl<'a> LimitsControl<'a> {
             None => catalog.set_limits(AccountLimits::default().with(limits)).await?,
             Some(account) => catalog.change_cluster(ClusterChange::OwnLimits { account, limits }).await?,
         }
-        self.find(id)
+        self.account_limits(tenant, id)
     }
 
-    /// None is every account.
-    fn account(&self, id: &str) -> Result<Option<AccountId>, ControlError> {
-        if id.is_empty() && self.tenant.role() == Role::Operator {
+    /// Resolves `id` to an account, or to `None` for the cluster-wide defaults.
+    fn limits_scope(&self, tenant: Tenant, id: &str) -> Result<Option<AccountId>, ControlError> {
+        if id.is_empty() && tenant.role() == Role::Operator {
             return Ok(None);
         }
-        self.control.named_account(self.tenant, id).map(Some)
+        self.named_account(tenant, id).map(Some)
     }
 }

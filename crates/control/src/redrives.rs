@@ -25,26 +25,18 @@ pub struct RedriveRequest {
     pub request_id: String,
 }
 
-/// Control of redrives and purges.
-pub struct RedriveControl<'a> {
-    control: &'a Control,
-}
-
-impl<'a> RedriveControl<'a> {
-    #[must_use]
-    pub fn new(control: &'a Control) -> Self {
-        Self { control }
-    }
-
+impl Control {
     /// Begins a redrive or purge, which goes on by itself.
     ///
     /// # Errors
     /// If a field is wrong, the account has no such subscription to redrive for, or one of the subscription runs already.
-    pub async fn start(&self, tenant: Tenant, request: RedriveRequest) -> Result<Redrive, ControlError> {
+    pub async fn start_redrive(
+        &self,
+        tenant: Tenant,
+        request: RedriveRequest,
+    ) -> Result<Redrive, ControlError> {
         let subscription = match request.kind {
-            RedriveKind::Deliver => {
-                self.control.subscription(tenant, &request.subscription_id)?.subscription.id
-            }
+            RedriveKind::Deliver => self.subscription(tenant, &request.subscription_id)?.subscription.id,
             RedriveKind::Purge => parse_id::<SubscriptionId>("subscription_id", &request.subscription_id)?,
         };
         let id = self.redrive_id(tenant, &request.request_id)?;
@@ -55,14 +47,14 @@ impl<'a> RedriveControl<'a> {
             RedriveKind::Purge => "purge",
         };
         let filter = json!({ "id_count": ids.len(), "reasons": BTreeSet::from_iter(reasons), "from_ms": from, "before_ms": before });
-        self.audit(
+        self.audit_redrive(
             tenant,
             id,
             json!({ "requested": action, "subscription_id": subscription, "filter": filter }),
         )
         .await?;
-        let started = self.control.delivery.start_redrive(tenant.account(), new).await;
-        let is_reused = started.is_err() && self.get(tenant, &id.to_string()).await.is_ok();
+        let started = self.delivery.start_redrive(tenant.account(), new).await;
+        let is_reused = started.is_err() && self.redrive(tenant, &id.to_string()).await.is_ok();
         let refused = if is_reused {
             ChangeError::RequestReused { id: request.request_id }.into()
         } else {
@@ -73,10 +65,10 @@ impl<'a> RedriveControl<'a> {
 
     /// # Errors
     /// If the account has no such redrive, or the dead letters are on another node.
-    pub async fn get(&self, tenant: Tenant, id: &str) -> Result<Redrive, ControlError> {
+    pub async fn redrive(&self, tenant: Tenant, id: &str) -> Result<Redrive, ControlError> {
         let id = parse_id::<RedriveId>("id", id)?;
         let unknown = || ControlError::RedriveUnknown { id };
-        let redrives = self.control.delivery.redrives(tenant.account()).await;
+        let redrives = self.delivery.redrives(tenant.account()).await;
         let redrives = redrives.map_err(|error| of_redrive(error, unknown()))?;
         redrives.into_iter().find(|redrive| redrive.start.id == id).ok_or_else(unknown)
     }
@@ -85,7 +77,7 @@ impl<'a> RedriveControl<'a> {
     ///
     /// # Errors
     /// If `subscription_id` is not an id, or the dead letters are on another node.
-    pub async fn list(
+    pub async fn list_redrives(
         &self,
         tenant: Tenant,
         subscription_id: Option<&str>,
@@ -93,7 +85,7 @@ impl<'a> RedriveControl<'a> {
     ) -> Result<Listed<Redrive, RedriveId>, ControlError> {
         let subscription =
             subscription_id.map(|id| parse_id::<SubscriptionId>("subscription_id", id)).transpose()?;
-        let redrives = match self.control.delivery.redrives(tenant.account()).await {
+        let redrives = match self.delivery.redrives(tenant.account()).await {
             Ok(redrives) => redrives,
             Err(RedriveError::Route(elsewhere)) => return Err(elsewhere.into()),
             Err(RedriveError::Command(_)) => return Err(ChangeError::Unavailable.into()),
@@ -109,10 +101,10 @@ impl<'a> RedriveControl<'a> {
     ///
     /// # Errors
     /// If the account has no such redrive, or the dead letters have no leader here.
-    pub async fn cancel(&self, tenant: Tenant, id: &str) -> Result<Redrive, ControlError> {
-        let id = self.get(tenant, id).await?.start.id;
-        self.audit(tenant, id, json!({ "requested": "cancel" })).await?;
-        let cancelled = self.control.delivery.cancel_redrive(tenant.account(), id).await;
+    pub async fn cancel_redrive(&self, tenant: Tenant, id: &str) -> Result<Redrive, ControlError> {
+        let id = self.redrive(tenant, id).await?.start.id;
+        self.audit_redrive(tenant, id, json!({ "requested": "cancel" })).await?;
+        let cancelled = self.delivery.cancel_redrive(tenant.account(), id).await;
         cancelled.map_err(|error| of_redrive(error, ControlError::RedriveUnknown { id }))
     }
 
@@ -122,15 +114,15 @@ impl<'a> RedriveControl<'a> {
     /// # Errors
     /// If `id` is not an id.
     pub fn withdrawals(&self, tenant: Tenant, id: &str) -> Result<Withdrawals, ControlError> {
-        Ok(self.control.delivery.withdrawals(tenant.account(), parse_id("id", id)?))
+        Ok(self.delivery.withdrawals(tenant.account(), parse_id("id", id)?))
     }
 
     /// Called before the request is carried out: a crash in between leaves a record too many, never a purge without one.
-    async fn audit(&self, tenant: Tenant, id: RedriveId, request: Value) -> Result<(), ControlError> {
+    async fn audit_redrive(&self, tenant: Tenant, id: RedriveId, request: Value) -> Result<(), ControlError> {
         let account = tenant.account();
         let record = AuditRecord {
             number: 0,
-            time: Timestamp(self.control.environment.clock().unix_ms()),
+            time: Timestamp(self.environment.clock().unix_ms()),
             actor: Actor { account, key: tenant.key() },
             account,
             kind: "redrive".to_owned(),
@@ -139,7 +131,7 @@ impl<'a> RedriveControl<'a> {
             after: Some(request),
             omitted: 0,
         };
-        audit_request(self.control.delivery.activity().directory, &record)
+        audit_request(self.delivery.activity().directory, &record)
             .await
             .map_err(|_| ChangeError::Unavailable.into())
     }
@@ -147,7 +139,7 @@ impl<'a> RedriveControl<'a> {
     fn redrive_id(&self, tenant: Tenant, request_id: &str) -> Result<RedriveId, ControlError> {
         let mut bytes = [0; 16];
         if request_id.is_empty() {
-            self.control.environment.random().fill(&mut bytes);
+            self.environment.random().fill(&mut bytes);
         } else {
             RequestId::check(request_id)?;
             bytes = EventIdHash::of(&tenant.account().to_string(), request_id).0.to_be_bytes();

@@ -11,7 +11,6 @@ use fanfare_model::{SubscribedType, SubscriptionId};
 use crate::{
     control::{Control, UpdateRounds, check_name},
     error::{ControlError, FieldViolation},
-    event_types::check_system_change,
     list::{ListRequest, Listed},
 };
 
@@ -55,7 +54,7 @@ impl Control {
         self.check_document(document).await?;
         let mut rounds = UpdateRounds::new("");
         loop {
-            let stored = changeable(self, tenant, id)?;
+            let stored = self.writable_schema(tenant, id)?;
             if !self.catalog.is_repeat() {
                 self.check_compatibility(tenant, &stored, document).await?;
             }
@@ -136,7 +135,7 @@ impl Control {
         check_name("schema.id", id)?;
         let mut rounds = UpdateRounds::new(etag);
         loop {
-            let stored = changeable(self, tenant, id)?;
+            let stored = self.writable_schema(tenant, id)?;
             let expected = Some(rounds.expected(&*stored)?);
             match self.catalog.update_schema(tenant, id, change(&stored), expected).await {
                 Err(error) if rounds.goes_on_after(&error) => {}
@@ -148,7 +147,7 @@ impl Control {
     /// # Errors
     /// If there is no such schema, it is not as `etag` says, an event type uses it, or the catalog refuses the change.
     pub async fn delete_schema(&self, tenant: Tenant, id: &str, etag: &str) -> Result<(), ControlError> {
-        let stored = changeable(self, tenant, id)?;
+        let stored = self.writable_schema(tenant, id)?;
         Ok(self.catalog_at(tenant, etag, &*stored)?.delete_schema(tenant, id).await?)
     }
 
@@ -181,59 +180,55 @@ impl Control {
         let document = document.to_owned();
         Ok(self.environment.run_blocking(move || json_schema::compile(&document).map(drop)).await?)
     }
-}
 
-/// The schema, if the tenant may change it.
-fn changeable(control: &Control, tenant: Tenant, id: &str) -> Result<Arc<Schema>, ControlError> {
-    let account = control.account(tenant)?;
-    let is_hidden = account.schemas.contains_key(id) && account.system.owner != Some(tenant.account());
-    if account.system.schemas.contains_key(id) && !is_hidden {
-        check_system_change(control, tenant)?;
+    /// Returns up to 10,000 subscriptions that select an event type validated by the schema. For a system schema, this includes
+    /// the subscriptions of all accounts.
+    ///
+    /// # Errors
+    /// Fails if the account has been deleted.
+    pub fn subscriptions_using_schema(
+        &self,
+        tenant: Tenant,
+        id: &str,
+    ) -> Result<Vec<SubscriptionId>, ControlError> {
+        let own = self.account(tenant)?;
+        let Some(schema) = own.schema(id) else { return Ok(Vec::new()) };
+        let view = self.catalog.view();
+        let is_shared = own.system.schemas.get(id).is_some_and(|shared| Arc::ptr_eq(shared, schema));
+        let others = view.accounts.values().filter(|other| is_shared && other.account.id != tenant.account());
+        let mut touched = Vec::new();
+        for account in others.chain([&own]) {
+            let types = account.event_types.keys().chain(account.system.event_types.keys());
+            let has_schema = |name: &&String| {
+                let found = account.event_type(name).and_then(|event_type| account.schema_of(event_type));
+                found.is_some_and(|found| Arc::ptr_eq(found, schema))
+            };
+            let names: Vec<_> = types.filter(has_schema).collect();
+            let is_touched = |one: &SubscribedType| names.iter().any(|name| one.chooses(name));
+            let subscriptions = account.subscriptions.values().filter(|one| one.types.iter().any(is_touched));
+            touched
+                .extend(subscriptions.map(|subscription| subscription.id).take(TOUCHED_MAX - touched.len()));
+        }
+        Ok(touched)
     }
-    control.schema(tenant, id)
-}
 
-/// The subscriptions that chose a type whose events are validated by the schema, of a system type those of all accounts; the first
-/// 10,000. Each keeps its version.
-///
-/// # Errors
-/// If the account is gone.
-pub fn subscriptions_of_schema(
-    control: &Control,
-    tenant: Tenant,
-    id: &str,
-) -> Result<Vec<SubscriptionId>, ControlError> {
-    let own = control.account(tenant)?;
-    let Some(schema) = own.schema(id) else { return Ok(Vec::new()) };
-    let view = control.catalog.view();
-    let is_shared = own.system.schemas.get(id).is_some_and(|shared| Arc::ptr_eq(shared, schema));
-    let others = view.accounts.values().filter(|other| is_shared && other.account.id != tenant.account());
-    let mut touched = Vec::new();
-    for account in others.chain([&own]) {
-        let types = account.event_types.keys().chain(account.system.event_types.keys());
-        let has_schema = |name: &&String| {
-            let found = account.event_type(name).and_then(|event_type| account.schema_of(event_type));
-            found.is_some_and(|found| Arc::ptr_eq(found, schema))
-        };
-        let names: Vec<_> = types.filter(has_schema).collect();
-        let is_touched = |one: &SubscribedType| names.iter().any(|name| one.chooses(name));
-        let subscriptions = account.subscriptions.values().filter(|one| one.types.iter().any(is_touched));
-        touched.extend(subscriptions.map(|subscription| subscription.id).take(TOUCHED_MAX - touched.len()));
+    /// Returns the document of a schema version in any account, or `None` if it does not exist. Requires no authentication.
+    #[must_use]
+    pub fn schema_document(&self, account_id: &str, schema_id: &str, number: u32) -> Option<Arc<str>> {
+        let view = self.catalog.view();
+        let schema = view.account(account_id.parse().ok()?)?.schema(schema_id)?;
+        Some(schema.version(number)?.document.clone())
     }
-    Ok(touched)
-}
 
-/// The document of a schema version of any account, for whoever knows all three names; none if there is none.
-#[must_use]
-pub fn schema_document(
-    control: &Control,
-    account_id: &str,
-    schema_id: &str,
-    number: u32,
-) -> Option<Arc<str>> {
-    let view = control.catalog.view();
-    let schema = view.account(account_id.parse().ok()?)?.schema(schema_id)?;
-    Some(schema.version(number)?.document.clone())
+    /// Returns the schema if the tenant is allowed to change it.
+    fn writable_schema(&self, tenant: Tenant, id: &str) -> Result<Arc<Schema>, ControlError> {
+        let account = self.account(tenant)?;
+        let is_hidden = account.schemas.contains_key(id) && account.system.owner != Some(tenant.account());
+        if account.system.schemas.contains_key(id) && !is_hidden {
+            self.check_system_change(tenant)?;
+        }
+        self.schema(tenant, id)
+    }
 }
 
 impl VersionedSchema {

@@ -258,6 +258,39 @@ impl Control {
             ..stored.clone()
         }))
     }
+
+    /// Makes one attempt to deliver a test event to a sink, bypassing the log and all subscriptions. `event` receives a random
+    /// test ID and returns a protobuf-encoded CloudEvent.
+    ///
+    /// # Errors
+    /// Fails if the sink does not exist or the receiver does not accept the event.
+    pub async fn test_sink(
+        &self,
+        tenant: Tenant,
+        id: &str,
+        event: impl FnOnce(&str) -> Bytes + Send,
+    ) -> Result<(), ControlError> {
+        let mut config = self.sink(tenant, id)?.config.clone();
+        if let SinkConfig::Segment(segment) = &mut config {
+            // The test event has no user where the owner's events have theirs.
+            segment.user_id_pointer = None;
+        }
+        let sink = self.sinks.build(tenant.account(), &config)?;
+        let mut test_id = [0; 16];
+        self.environment.random().fill(&mut test_id);
+        let delivery = Delivery {
+            bytes: event(&format!("{:032x}", u128::from_be_bytes(test_id))),
+            offset: Offset(0),
+            partition: 0,
+            key: KeyHash(0),
+            append_time: Timestamp(self.environment.clock().unix_ms()),
+            dataschema: None,
+        };
+        match sink.attempt(vec![delivery], &|| true).await.iter().find_map(Outcome::failure) {
+            Some(why) => Err(ControlError::SinkTest { why: why.clone() }),
+            None => Ok(()),
+        }
+    }
 }
 
 /// An update keeps the secret before the last rotation, unless it replaces the signing secret itself.
@@ -294,39 +327,6 @@ fn own_certificate(config: &SinkConfig) -> Option<&ClientCertificate> {
 
 fn unknown(id: SinkId) -> ChangeError {
     ChangeError::NotFound { kind: ObjectKind::Sink, name: id.to_string() }
-}
-
-/// Tries once to deliver an event to a sink, past the log and every subscription. `event` makes the event, a CloudEvent in
-/// protobuf, with a test id of its own.
-///
-/// # Errors
-/// If there is no such sink, or the receiver did not take the event.
-pub async fn test_sink(
-    control: &Control,
-    tenant: Tenant,
-    id: &str,
-    event: impl FnOnce(&str) -> Bytes + Send,
-) -> Result<(), ControlError> {
-    let mut config = control.sink(tenant, id)?.config.clone();
-    if let SinkConfig::Segment(segment) = &mut config {
-        // The test event has no user where the owner's events have theirs.
-        segment.user_id_pointer = None;
-    }
-    let sink = control.sinks.build(tenant.account(), &config)?;
-    let mut test_id = [0; 16];
-    control.environment.random().fill(&mut test_id);
-    let delivery = Delivery {
-        bytes: event(&format!("{:032x}", u128::from_be_bytes(test_id))),
-        offset: Offset(0),
-        partition: 0,
-        key: KeyHash(0),
-        append_time: Timestamp(control.environment.clock().unix_ms()),
-        dataschema: None,
-    };
-    match sink.attempt(vec![delivery], &|| true).await.iter().find_map(Outcome::failure) {
-        Some(why) => Err(ControlError::SinkTest { why: why.clone() }),
-        None => Ok(()),
-    }
 }
 
 fn new_sink(settings: SinkSettings) -> Result<NewSink, FieldViolation> {

@@ -210,7 +210,7 @@ impl Delivery {
             match self.slot(&partition) {
                 Some(slot) => stats.add(&slot, account, subscription, self.context.now_ms()),
                 None => {
-                    if let Some(replicated) = partition.counters(account).of(subscription) {
+                    if let Some(replicated) = partition.counters(account, subscription) {
                         stats.add_replicated(&partition, &replicated);
                     }
                 }
@@ -228,7 +228,7 @@ impl Delivery {
     #[must_use]
     pub fn deleted(&self, account: AccountId) -> BTreeSet<SubscriptionId> {
         let partitions = self.shard(account).into_iter().filter_map(|id| self.directory.local(id).ok());
-        let detached = partitions.flat_map(|partition| partition.counters(account).detached());
+        let detached = partitions.flat_map(|partition| partition.detached_subscriptions(account));
         detached.filter(|subscription| self.configured(account, *subscription).is_none()).collect()
     }
 
@@ -308,7 +308,7 @@ impl Delivery {
     pub(crate) fn partitions_of(&self, account: AccountId, subscription: SubscriptionId) -> Vec<PartitionId> {
         let shard = self.shard(account);
         let counts = |local: &Partition| {
-            !shard.contains(&local.id()) && local.counters(account).of(subscription).is_some()
+            !shard.contains(&local.id()) && local.counters(account, subscription).is_some()
         };
         let reads_all = match self.configured(account, subscription) {
             Some(configured) => configured.includes_subaccounts,

@@ -20,52 +20,63 @@ pub enum EventStatus {
     DeadLettered,
 }
 
-/// The status of an event of the subscription's account, or else of a subaccount whose events it receives.
-///
-/// # Errors
-/// If a partition is not on this node, or cannot be read.
-pub async fn event_status(
-    delivery: &Delivery,
-    subscription: &Subscription,
-    id: EventIdHash,
-) -> Result<EventStatus, DeadLetterError> {
-    let Subscription { id: subscription, account, includes_subaccounts, .. } = *subscription;
-    let view = delivery.context.catalog.view();
-    let others =
-        view.accounts.values().filter(|other| includes_subaccounts && other.account.parent == Some(account));
-    let publishers = view.account(account).into_iter().chain(others).map(|view| &view.account);
-    let places = publishers.flat_map(|one| one.shard.partitions.iter().map(|index| (one.id, *index)));
-    for (publisher, index) in Vec::from_iter(places) {
-        let partition = delivery.partition(index).await?;
-        let Some(event) = partition.find(publisher, id).await? else { continue };
-        // In this order: an event below an older frontier that a newer cursor lacks is settled.
-        let frontier = partition.positions().borrow().frontier;
-        let Some(attachment) = partition.attachment(subscription) else { break };
-        let Some((counters, cursor)) = partition.progress(subscription) else { break };
-        let filter =
-            attachment.filters.iter().rfind(|filter| filter.from.max(attachment.from) <= event.offset);
-        let Some(filter) = filter.and_then(|filter| FilterRecord::decode(&filter.filter).ok()) else { break };
-        if Filter::without_pins(&filter)
-            .match_type(Event::type_of(&event.bytes).unwrap_or_default())
-            .is_none()
-        {
-            return Ok(EventStatus::NotMatched);
+impl Delivery {
+    /// Returns the delivery status of an event published by the subscription's account, or by a subaccount whose events the
+    /// subscription receives.
+    ///
+    /// # Errors
+    /// Fails if a partition is not on this node or cannot be read.
+    pub async fn event_status(
+        &self,
+        subscription: &Subscription,
+        id: EventIdHash,
+    ) -> Result<EventStatus, DeadLetterError> {
+        let Subscription { id: subscription, account, includes_subaccounts, .. } = *subscription;
+        let view = self.context.catalog.view();
+        let others = view
+            .accounts
+            .values()
+            .filter(|other| includes_subaccounts && other.account.parent == Some(account));
+        let publishers = view.account(account).into_iter().chain(others).map(|view| &view.account);
+        let places = publishers.flat_map(|one| one.shard.partitions.iter().map(|index| (one.id, *index)));
+        for (publisher, index) in Vec::from_iter(places) {
+            let partition = self.partition(index).await?;
+            let Some(event) = partition.find(publisher, id).await? else { continue };
+            // In this order: an event below an older frontier that a newer cursor lacks is settled.
+            let frontier = partition.positions().borrow().frontier;
+            let Some(attachment) = partition.attachment(subscription) else { break };
+            let Some((counters, cursor)) = partition.progress(subscription) else { break };
+            let filter =
+                attachment.filters.iter().rfind(|filter| filter.from.max(attachment.from) <= event.offset);
+            let Some(filter) = filter.and_then(|filter| FilterRecord::decode(&filter.filter).ok()) else {
+                break;
+            };
+            if Filter::without_pins(&filter)
+                .match_type(Event::type_of(&event.bytes).unwrap_or_default())
+                .is_none()
+            {
+                return Ok(EventStatus::NotMatched);
+            }
+            if event.offset >= attachment.matched_to.unwrap_or(frontier)
+                || cursor.is_some_and(|cursor| holds(&cursor, &event))
+            {
+                return Ok(EventStatus::Pending);
+            }
+            let key = DeadLetterKey {
+                subscription,
+                epoch: attachment.epoch,
+                partition: index,
+                offset: event.offset,
+            };
+            if self.context.dead_letters.reason_of(account, &key).await?.is_some() {
+                return Ok(EventStatus::DeadLettered);
+            }
+            if !counters.settled.iter().any(|(outcome, _)| matches!(outcome, Outcome::Expired(_))) {
+                return Ok(EventStatus::Delivered);
+            }
         }
-        if event.offset >= attachment.matched_to.unwrap_or(frontier)
-            || cursor.is_some_and(|cursor| holds(&cursor, &event))
-        {
-            return Ok(EventStatus::Pending);
-        }
-        let key =
-            DeadLetterKey { subscription, epoch: attachment.epoch, partition: index, offset: event.offset };
-        if delivery.context.dead_letters.reason_of(account, &key).await?.is_some() {
-            return Ok(EventStatus::DeadLettered);
-        }
-        if !counters.settled.iter().any(|(outcome, _)| matches!(outcome, Outcome::Expired(_))) {
-            return Ok(EventStatus::Delivered);
-        }
+        Ok(EventStatus::Unknown)
     }
-    Ok(EventStatus::Unknown)
 }
 
 fn holds(cursor: &CursorRecord, event: &StoredEvent) -> bool {

@@ -45,10 +45,10 @@ pub use self::{
     attempt_metrics::AttemptMetrics,
     dead_letters::{DeadLetter, DeadLetterError, DeadLetterOrder, DeadLetterPage, DeadLetterQuery},
     delivery::{Delivery, DeliveryParts, ReconcileError},
-    event_status::{EventStatus, event_status},
+    event_status::EventStatus,
     filter::{AccountIndex, Filter, FilterIndex, SchemaPin, SlotId, TypeMatch},
     metrics::{DeliveryMetrics, SubscriptionBacklog},
     options::{DeliveryOptions, RetryPolicy},
     redrive::{DeadLetterFilter, NewRedrive, RedriveError},
-    stats::{State, SubscriptionStats, Timestamps, draining_sink},
+    stats::{State, SubscriptionStats, Timestamps},
 };

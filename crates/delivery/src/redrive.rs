@@ -49,7 +49,7 @@ impl Delivery {
         let partition = self.context.dead_letters.home(account).await?;
         let filter = filter.encode().into();
         let started =
-            partition.redrives().start(StartRedrive { id, account, subscription, kind, filter }).await?;
+            partition.start_redrive(StartRedrive { id, account, subscription, kind, filter }).await?;
         self.context.redrive_started.notify_waiters();
         Ok(started)
     }
@@ -60,7 +60,7 @@ impl Delivery {
     /// If the partition of the dead letters has no leader here, or the account has no such redrive.
     pub async fn cancel_redrive(&self, account: AccountId, id: RedriveId) -> Result<Redrive, RedriveError> {
         let partition = self.context.dead_letters.home(account).await?;
-        Ok(partition.redrives().cancel(id, account).await?)
+        Ok(partition.cancel_redrive(id, account).await?)
     }
 
     /// The account's redrives that run or ended lately, in the order of their ids.
@@ -68,13 +68,13 @@ impl Delivery {
     /// # Errors
     /// If the partition of the dead letters is not on this node.
     pub async fn redrives(&self, account: AccountId) -> Result<Vec<Redrive>, RedriveError> {
-        Ok(self.context.dead_letters.home(account).await?.redrives().of_account(account))
+        Ok(self.context.dead_letters.home(account).await?.list_redrives(account))
     }
 
     /// The subscription's dead letters that left the list. Its count of dead-lettered events still has them.
     #[must_use]
     pub fn withdrawals(&self, account: AccountId, subscription: SubscriptionId) -> Withdrawals {
         let letters = self.context.dead_letters.home_now(account);
-        letters.map(|letters| letters.redrives().withdrawals(subscription)).unwrap_or_default()
+        letters.map(|letters| letters.withdrawals(subscription)).unwrap_or_default()
     }
 }

@@ -124,7 +124,7 @@ impl SubscriptionStats {
             self.add_outage(&slot.partition, subscription);
         }
         // Read first: a subscription that is detached in between is told by its counters before, which add up, too.
-        let Some(replicated) = slot.partition.counters(account).of(subscription) else { return };
+        let Some(replicated) = slot.partition.counters(account, subscription) else { return };
         let attached = slot.subscription(account, subscription);
         let Some(attached) = attached.filter(|_| replicated.detach_time.is_none()) else {
             return self.add_replicated(&slot.partition, &replicated);
@@ -231,17 +231,21 @@ impl SubscriptionStats {
     }
 }
 
-/// The earlier sink that pending events still go to, as replicated.
-#[must_use]
-pub fn draining_sink(delivery: &Delivery, account: AccountId, id: SubscriptionId) -> Option<SinkId> {
-    let view = delivery.context.catalog.view().account(account)?.clone();
-    let configured = view.subscriptions.get(&id).filter(|configured| !configured.earlier_sinks.is_empty())?;
-    delivery.partitions_of(account, id).into_iter().find_map(|partition| {
-        let partition = delivery.directory.local(partition).ok()?;
-        let filters = AttachedFilters::of(&partition.attachment(id)?).ok()?;
-        let (sink, _) = filters.sink_at(oldest_pending(&partition, id)?, configured, &view);
-        (sink != configured.sink).then_some(sink)
-    })
+impl Delivery {
+    /// Returns the previous sink that the subscription's pending events are still delivered to, according to the replicated
+    /// state.
+    #[must_use]
+    pub fn draining_sink(&self, account: AccountId, id: SubscriptionId) -> Option<SinkId> {
+        let view = self.context.catalog.view().account(account)?.clone();
+        let configured =
+            view.subscriptions.get(&id).filter(|configured| !configured.earlier_sinks.is_empty())?;
+        self.partitions_of(account, id).into_iter().find_map(|partition| {
+            let partition = self.directory.local(partition).ok()?;
+            let filters = AttachedFilters::of(&partition.attachment(id)?).ok()?;
+            let (sink, _) = filters.sink_at(oldest_pending(&partition, id)?, configured, &view);
+            (sink != configured.sink).then_some(sink)
+        })
+    }
 }
 
 fn oldest_pending(partition: &Partition, subscription: SubscriptionId) -> Option<Offset> {

@@ -1,6 +1,6 @@
 //! The event by which an owner tries a sink out, in the form that receivers of Twilio's Event Streams know.
 
-use fanfare_control::{Control, ControlError, Tenant, test_sink};
+use fanfare_control::{Control, ControlError, Tenant};
 use fanfare_proto::cloudevents::v1::{
     CloudEvent,
     cloud_event::{CloudEventAttributeValue, Data, cloud_event_attribute_value::Attr},
@@ -14,7 +14,7 @@ const DATASCHEMA: &str = "https://events-schemas.twilio.com/EventStreams.TestSin
 /// # Errors
 /// If there is no such sink, or the receiver did not take the event.
 pub(crate) async fn send(control: &Control, tenant: Tenant, id: &str) -> Result<(), ControlError> {
-    test_sink(control, tenant, id, |test_id| event(tenant, test_id).encode_to_vec().into()).await
+    control.test_sink(tenant, id, |test_id| event(tenant, test_id).encode_to_vec().into()).await
 }
 
 fn event(tenant: Tenant, test_id: &str) -> CloudEvent {

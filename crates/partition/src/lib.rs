@@ -56,12 +56,7 @@ pub use self::{
     index_keys::{LabelIndex, RecordLabels},
     partition::{
         Partition, PartitionOptions,
-        backwards::read_backwards,
-        counters::CountersHandle,
-        damage::{is_to_be_replaced, scrub},
-        log_size::{is_trim_decision_due, log_size_bytes},
         open::{PartitionReplica, log_name},
-        redrives::RedriveHandle,
     },
     positions::Positions,
     quota::Quota,

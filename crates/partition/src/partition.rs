@@ -1,18 +1,14 @@
 //! The handle: one partition of this node as the rest of Fanfare sees it.
 
-pub(crate) mod backwards;
-pub(crate) mod counters;
-pub(crate) mod damage;
-pub(crate) mod log_size;
 pub(crate) mod open;
-pub(crate) mod redrives;
+mod redrives;
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use fanfare_model::{
     AccountId, EventIdHash, Offset, PartitionId, ReplicaId, StartAt, SubscriptionId, Timestamp,
 };
-use fanfare_raft::{Group, GroupMembership, LeaderLease, LeadershipError, Member, Role};
+use fanfare_raft::{Group, GroupFailure, GroupMembership, LeaderLease, LeadershipError, Member, Role};
 use tokio::{
     sync::watch,
     time::{Duration, timeout},
@@ -20,9 +16,9 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
-    Advance, AppendError, AppendOrder, Attach, Attachment, CommandError, Counters, CursorRecord,
-    DeliveryState, LabelIndex, PendingAppend, Positions, Quota, ReadChunk, ReadError, Reason, RecordBatch,
-    Refusal, SinkLeases, StoredEvent,
+    Advance, AppendError, AppendOrder, Attach, Attachment, BackwardChunk, BackwardRead, CommandError,
+    Counters, CursorRecord, DeliveryState, LabelIndex, PendingAppend, Positions, Quota, ReadChunk, ReadError,
+    Reason, RecordBatch, Refusal, SinkLeases, StoredEvent, SubscriptionCounters,
     append_queue::AppendQueue,
     command::{Command, Start},
     command_proposer::CommandProposer,
@@ -238,6 +234,14 @@ impl Partition {
         self.readable()?.reader.read(from, accounts, bytes_max).await
     }
 
+    /// Reads one account's committed records, newest first. Each call scans about 512 KiB of the log.
+    ///
+    /// # Errors
+    /// Fails if the log cannot be read.
+    pub async fn read_backwards(&self, read: BackwardRead) -> Result<BackwardChunk, ReadError> {
+        self.readable()?.reader.read_backwards(read).await
+    }
+
     /// The error of all later reads, if the log could not be opened or can no longer be applied.
     #[must_use]
     pub fn damage(&self) -> Option<ReadError> {
@@ -246,6 +250,27 @@ impl Partition {
             Err(damage) => return Some(damage),
         };
         (*self.role().borrow() == Role::Failed).then(|| open.reader.group_failure())
+    }
+
+    /// Reads the whole log once at `bytes_per_second`, to detect corruption in rarely read data while other replicas are
+    /// still intact. Stops at the first corruption.
+    pub async fn scrub(&self, bytes_per_second: u32) {
+        if let Ok(open) = self.open_backing() {
+            open.reader.scrub(bytes_per_second).await;
+        }
+    }
+
+    /// Returns true if this replica's files are damaged and a replacement can be rebuilt from the other replicas. If this
+    /// replica is open, the others must also form a quorum without it.
+    pub async fn needs_replacement(&self) -> bool {
+        let open = match self.open_backing() {
+            Ok(open) => open,
+            Err(unavailable) => return unavailable.is_replaceable,
+        };
+        let group = &open.group;
+        let has_failed = matches!(group.failure(), Some(GroupFailure::Damaged { .. }));
+        let is_damaged = has_failed || group.log().damage().is_some();
+        is_damaged && group.members().voters.len() > 1 && group.others_answer().await
     }
 
     /// The time that an event appended now would get: the clock of the append times, which ages are measured by. Zero of an
@@ -374,6 +399,20 @@ impl Partition {
         self.open_backing().ok()?.decide_trim(protected)
     }
 
+    /// Returns true if the log has grown enough that [`Self::decide_trim`] must be called again. Otherwise, appends from
+    /// accounts that exceed their share will soon be rejected. Does not take a lock.
+    #[must_use]
+    pub fn is_trim_decision_due(&self) -> bool {
+        self.open_backing().is_ok_and(|open| open.credit.is_half_spent())
+    }
+
+    /// Returns the size of the log on this node's disk, or 0 if the partition is unavailable.
+    #[must_use]
+    pub fn log_size_bytes(&self) -> u64 {
+        let segments = self.open_backing().map(|open| open.group.log().segments()).unwrap_or_default();
+        segments.iter().map(|segment| segment.bytes).sum()
+    }
+
     /// The account's events take more than its share of the log, if there are shares.
     #[must_use]
     pub fn is_over_share(&self, account: AccountId) -> bool {
@@ -403,6 +442,21 @@ impl Partition {
     #[must_use]
     pub fn progress(&self, subscription: SubscriptionId) -> Option<(Counters, Option<CursorRecord>)> {
         self.open_backing().ok()?.group.read(|machine| machine.state().progress(subscription))
+    }
+
+    /// Returns a subscription's replicated counters, or `None` if it was never attached or its counters have expired.
+    ///
+    /// The counters of a detached subscription are kept for 8 days. If an account has many, the oldest are dropped earlier.
+    #[must_use]
+    pub fn counters(&self, account: AccountId, subscription: SubscriptionId) -> Option<SubscriptionCounters> {
+        self.open_backing().ok()?.group.read(|machine| machine.state().counters(account, subscription))
+    }
+
+    /// Returns the account's detached subscriptions that still have counters.
+    #[must_use]
+    pub fn detached_subscriptions(&self, account: AccountId) -> Vec<SubscriptionId> {
+        let Ok(open) = self.open_backing() else { return Vec::new() };
+        open.group.read(|machine| machine.state().detached(account))
     }
 
     /// The replicas of this partition's group; empty of an unavailable partition.

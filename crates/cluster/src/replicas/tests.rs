@@ -181,12 +181,12 @@ async fn a_partition_that_is_not_here_is_a_typed_error() {
 async fn replicas_open_and_close_as_the_catalog_places_them() {
     let node = Node::new(1).await;
     let broker = node.catalog.broker();
-    node.catalog.assignment().assign_replicas(broker, vec![PartitionId::events(1)]).await.unwrap();
+    node.catalog.assign_replicas(broker, vec![PartitionId::events(1)]).await.unwrap();
     node.located(1, true).await;
     node.replicas.directory().wait_for_leaders(DEADLINE).await;
     node.append(1, 1).await.unwrap();
 
-    node.catalog.assignment().remove_replicas(broker, vec![PartitionId::events(0)]).await.unwrap();
+    node.catalog.remove_replicas(broker, vec![PartitionId::events(0)]).await.unwrap();
     node.located(0, false).await;
     assert!(matches!(node.append(0, 1).await, Err(AppendError::NotLeader { .. })));
     node.append(1, 2).await.unwrap();

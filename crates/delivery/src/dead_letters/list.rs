@@ -196,7 +196,7 @@ impl PageBuilder {
         let is_of = |subscription| subscription == letter.subscription;
         let is_chosen = self.query.subscription.is_none_or(is_of)
             && self.query.filter.takes(&letter)
-            && !partition.redrives().is_withdrawn(event.offset);
+            && !partition.is_withdrawn(event.offset);
         if !is_chosen || self.letters.iter().any(|other| other.id == letter.id) {
             return Ok(ControlFlow::Continue(()));
         }

@@ -86,7 +86,7 @@ impl DeadLetterStream {
         for partition in self.directory.partitions_of(Stream::DeadLetters) {
             let partition = self.directory.recovered(partition).await?;
             if let Some(event) = partition.find(account, EventIdHash(id)).await?
-                && !partition.redrives().is_withdrawn(event.offset)
+                && !partition.is_withdrawn(event.offset)
             {
                 let mut letter = decode(&partition, &event)?;
                 letter.event = Bytes::copy_from_slice(&letter.event);
@@ -131,7 +131,7 @@ impl DeadLetterStream {
         for event in events.take_while(|event| event.offset < range.end) {
             let Ok(mut letter) = decode(partition, &event) else { continue };
             let is_chosen = letter.subscription == of.subscription
-                && !partition.redrives().is_withdrawn(event.offset)
+                && !partition.is_withdrawn(event.offset)
                 && takes(&letter);
             if !is_chosen {
                 continue;

@@ -397,10 +397,8 @@ impl World {
             loop {
                 ticks.tick().await;
                 let counters = self.events.iter().filter_map(|partition| {
-                    let counters = || {
-                        let counters = partition.counters(subscription.account);
-                        Some(counters.of(subscription.id)?.counters)
-                    };
+                    let counters =
+                        || Some(partition.counters(subscription.account, subscription.id)?.counters);
                     let before = counters()?;
                     let record = partition.progress(subscription.id).and_then(|(_, record)| record);
                     // Else an advance was applied between the looks.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fanfare_environment::{Bug, planted};
 use fanfare_model::Offset;
-use fanfare_partition::{CommandError, Positions, is_trim_decision_due};
+use fanfare_partition::{CommandError, Positions};
 use tokio::time::Instant;
 
 use super::{Exit, Finished, PartitionLeader, alarms::LossAlarms};
@@ -49,7 +49,7 @@ impl PartitionLeader {
     /// Asks whether retention is due; what is unsettled below its target becomes dead letters.
     pub(super) fn check_retention(&mut self) {
         let now = Instant::now();
-        if now < self.trims.next_check && !is_trim_decision_due(&self.context.partition) {
+        if now < self.trims.next_check && !self.context.partition.is_trim_decision_due() {
             return;
         }
         let intervals = self.context.delivery.intervals;

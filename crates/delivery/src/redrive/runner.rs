@@ -67,7 +67,7 @@ async fn work_on_all(context: &Arc<DeliveryContext>, partition: &Partition, term
     let mut known = BTreeSet::new();
     while !context.draining.is_cancelled() || !running.is_empty() {
         let is_draining = context.draining.is_cancelled();
-        let redrives = if is_draining { Vec::new() } else { partition.redrives().running() };
+        let redrives = if is_draining { Vec::new() } else { partition.running_redrives() };
         for redrive in redrives {
             let id = redrive.start.id;
             if known.len() < AT_ONCE_MAX && known.insert(id) {
@@ -103,7 +103,7 @@ impl RedriveWork {
     }
 
     fn running(&self) -> Option<Redrive> {
-        self.partition.redrives().get(self.id).filter(|redrive| redrive.state == RedriveState::Running)
+        self.partition.redrive(self.id).filter(|redrive| redrive.state == RedriveState::Running)
     }
 
     async fn work_on_page(&self, redrive: &Redrive) -> Result<(), WorkError> {
@@ -122,7 +122,7 @@ impl RedriveWork {
                 let view = self.context.catalog.view();
                 let account = view.account(start.account);
                 if account.is_none_or(|account| !account.subscriptions.contains_key(&start.subscription)) {
-                    self.partition.redrives().cancel(self.id, start.account).await?;
+                    self.partition.cancel_redrive(self.id, start.account).await?;
                     return Ok(());
                 }
                 self.deliver(redrive, page).await
@@ -183,6 +183,6 @@ impl RedriveWork {
     async fn advance(&self, position: Offset, settled: SettledLetters) -> Result<(), WorkError> {
         let SettledLetters { delivered, stayed, last_failure } = settled;
         let progress = RedriveProgress { id: self.id, position, withdrawn: delivered, stayed, last_failure };
-        Ok(self.partition.redrives().advance(self.term, progress).await?)
+        Ok(self.partition.advance_redrive(self.term, progress).await?)
     }
 }

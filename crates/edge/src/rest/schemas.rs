@@ -1,6 +1,6 @@
 //! `/v1/Schemas`, and `/schemas`: the documents themselves, for anybody who knows their names.
 
-use fanfare_control::{Control, ListRequest, VersionedSchema, schema_document};
+use fanfare_control::{Control, ListRequest, VersionedSchema};
 use serde_json::{Value, json};
 
 use super::{
@@ -51,7 +51,7 @@ pub(super) fn document(control: &Control, path: &str) -> Result<RestAnswer, Rest
     let parts: Vec<_> = path.split('/').collect();
     let found = match parts.as_slice() {
         [account, id, version] => {
-            version.parse().ok().and_then(|version| schema_document(control, account, id, version))
+            version.parse().ok().and_then(|version| control.schema_document(account, id, version))
         }
         _ => None,
     };

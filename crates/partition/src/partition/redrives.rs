@@ -1,4 +1,4 @@
-//! Redrives as others see them.
+//! Redrive operations on a partition of the `dead-letters` stream.
 
 use fanfare_model::{AccountId, Offset, RedriveId, SubscriptionId};
 use fanfare_raft::Role;
@@ -10,36 +10,26 @@ use crate::{
     state::{Reply, redrives::Redrives},
 };
 
-/// The redrives of a partition of `dead-letters`, and the dead letters that left the list.
-#[must_use]
-pub struct RedriveHandle<'a>(&'a Partition);
-
 impl Partition {
-    pub fn redrives(&self) -> RedriveHandle<'_> {
-        RedriveHandle(self)
-    }
-}
-
-impl RedriveHandle<'_> {
     /// Begins a redrive of everything chosen below the present end. A repeat of a start changes nothing.
     ///
     /// # Errors
     /// If no replica leads, a redrive of the subscription runs, or there are too many.
-    pub async fn start(&self, start: StartRedrive) -> Result<Redrive, CommandError> {
+    pub async fn start_redrive(&self, start: StartRedrive) -> Result<Redrive, CommandError> {
         let id = start.id;
-        self.change(id, RedriveCommand::Start(start)).await
+        self.change_redrive(id, RedriveCommand::Start(start)).await
     }
 
     /// Makes the change wherever the leader is; the redrive as it is then.
-    async fn change(&self, id: RedriveId, command: RedriveCommand) -> Result<Redrive, CommandError> {
+    async fn change_redrive(&self, id: RedriveId, command: RedriveCommand) -> Result<Redrive, CommandError> {
         let command = Command::Redrive(command);
-        let role = *self.0.role().borrow();
+        let role = *self.role().borrow();
         if let Role::Follower { leader } = role {
-            let open = self.0.open_backing().map_err(|_| self.0.stopped())?;
+            let open = self.open_backing().map_err(|_| self.stopped())?;
             open.commands.propose_at(leader, &command).await?;
-            return self.get(id).ok_or(CommandError::Unknown);
+            return self.redrive(id).ok_or(CommandError::Unknown);
         }
-        match self.0.command(None, &command).await? {
+        match self.command(None, &command).await? {
             Reply::Redrive(result) => result.map_err(CommandError::Refused),
             other => unreachable_reply(&other),
         }
@@ -49,12 +39,8 @@ impl RedriveHandle<'_> {
     ///
     /// # Errors
     /// If `term` is over, the redrive does not run any more, or the numbers do not add up.
-    pub async fn advance(&self, term: u64, progress: RedriveProgress) -> Result<(), CommandError> {
-        match self
-            .0
-            .command(Some(term), &Command::Redrive(RedriveCommand::Advance { term, progress }))
-            .await?
-        {
+    pub async fn advance_redrive(&self, term: u64, progress: RedriveProgress) -> Result<(), CommandError> {
+        match self.command(Some(term), &Command::Redrive(RedriveCommand::Advance { term, progress })).await? {
             Reply::RedriveAdvanced(result) => result.map_err(CommandError::Refused),
             other => unreachable_reply(&other),
         }
@@ -64,24 +50,24 @@ impl RedriveHandle<'_> {
     ///
     /// # Errors
     /// If no replica leads, or the account has no such redrive.
-    pub async fn cancel(&self, id: RedriveId, account: AccountId) -> Result<Redrive, CommandError> {
-        self.change(id, RedriveCommand::Cancel { id, account }).await
+    pub async fn cancel_redrive(&self, id: RedriveId, account: AccountId) -> Result<Redrive, CommandError> {
+        self.change_redrive(id, RedriveCommand::Cancel { id, account }).await
     }
 
     #[must_use]
-    pub fn get(&self, id: RedriveId) -> Option<Redrive> {
+    pub fn redrive(&self, id: RedriveId) -> Option<Redrive> {
         self.with_redrives(|redrives| redrives.get(id).cloned()).flatten()
     }
 
     /// Redrives that run, of all accounts.
     #[must_use]
-    pub fn running(&self) -> Vec<Redrive> {
+    pub fn running_redrives(&self) -> Vec<Redrive> {
         self.with_redrives(|redrives| redrives.running().cloned().collect()).unwrap_or_default()
     }
 
     /// Redrives of the account that run or ended lately, by id.
     #[must_use]
-    pub fn of_account(&self, account: AccountId) -> Vec<Redrive> {
+    pub fn list_redrives(&self, account: AccountId) -> Vec<Redrive> {
         let of_account = |redrive: &&Redrive| redrive.start.account == account;
         self.with_redrives(|redrives| redrives.iter().filter(of_account).cloned().collect())
             .unwrap_or_default()
@@ -100,7 +86,7 @@ impl RedriveHandle<'_> {
     }
 
     fn with_redrives<R>(&self, look: impl FnOnce(&Redrives) -> R) -> Option<R> {
-        let open = self.0.open_backing().ok()?;
+        let open = self.open_backing().ok()?;
         Some(open.group.read(|machine| look(machine.state().redrives())))
     }
 }

@@ -12,7 +12,7 @@ use crate::machine::first_index;
 const READ_BYTES: u64 = 1 << 20;
 
 impl Reader {
-    /// See [`scrub`](crate::scrub).
+    /// See [`Partition::scrub`](crate::Partition::scrub).
     pub(crate) async fn scrub(&self, bytes_per_second: u32) {
         let log = self.group.log();
         let mut next = first_index(&log.bounds());

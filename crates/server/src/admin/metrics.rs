@@ -74,7 +74,7 @@ impl MetricSources {
     fn storage(&self, to: &mut Exposition) {
         let mut sizes = Stream::ALL.map(|stream| (stream, 0));
         for (id, location) in self.directory.watch().borrow().iter() {
-            let bytes = location.local().map_or(0, fanfare_partition::log_size_bytes);
+            let bytes = location.local().map_or(0, fanfare_partition::Partition::log_size_bytes);
             sizes.iter_mut().filter(|(stream, _)| *stream == id.stream).for_each(|(_, sum)| *sum += bytes);
         }
         let mut size = to.gauge("fanfare_log_size_bytes", "Size of this node's logs.");

@@ -154,7 +154,7 @@ pub(super) async fn replace(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let deadline = Instant::now() + MENDED_WITHIN;
     let expected = loop {
         let old = BrokerId(lost.number());
-        let replaced = helper.node.catalog.assignment().replace_broker(old, &format!("place-{place}")).await;
+        let replaced = helper.node.catalog.replace_broker(old, &format!("place-{place}")).await;
         // The answer may have been lost, and the change be made.
         let view = helper.node.catalog.view();
         let expected = view.cluster.brokers.values().find(|broker| !Broker::has_joined(broker));

@@ -71,10 +71,7 @@ async fn log_is_trimmed_while_progress_of_new_events_is_not_replicated() {
     let home = world.catalog.view().account(orders.account).unwrap().account.shard.partitions[0];
     let partition = &world.events[usize::from(home)];
     let replicated = || {
-        partition
-            .counters(orders.account)
-            .of(orders.id)
-            .map_or(0, |kept| kept.counters.settled.values().sum())
+        partition.counters(orders.account, orders.id).map_or(0, |kept| kept.counters.settled.values().sum())
     };
     let mut published = 0;
     let mut waiting = 0;
@@ -135,7 +132,7 @@ async fn flood_is_refused_between_two_checks_of_the_retention() {
         if let Err(error) = flood(&world, partition, number).await {
             break error;
         }
-        assert!(fanfare_partition::log_size_bytes(partition) <= 80 << 10, "the flood goes on");
+        assert!(partition.log_size_bytes() <= 80 << 10, "the flood goes on");
         number += 1;
     };
     assert!(matches!(refused, AppendError::OverQuota { .. }), "{refused}");

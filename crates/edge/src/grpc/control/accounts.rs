@@ -1,6 +1,6 @@
 //! `fanfare.v1.AccountService`.
 
-use fanfare_control::{Account, AccountControl, AccountLimits, LimitsControl, LimitsView, OwnLimits};
+use fanfare_control::{Account, AccountLimits, LimitsView, OwnLimits};
 use fanfare_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -29,10 +29,8 @@ impl v1::account_service_server::AccountService for ControlServices {
         let (tenant, request) = open(request)?;
         let control = self.once(tenant, &request);
         let given = required("account", request.account)?;
-        let created = AccountControl::new(&control, tenant)
-            .create(&given.name, &given.parent_id)
-            .await
-            .map_err(Problem::from)?;
+        let created =
+            control.create_account(tenant, &given.name, &given.parent_id).await.map_err(Problem::from)?;
         Ok(Response::new(v1::CreateAccountResponse { account: Some(to_message(&created)) }))
     }
 
@@ -41,7 +39,7 @@ impl v1::account_service_server::AccountService for ControlServices {
         request: Request<v1::DeleteAccountRequest>,
     ) -> Result<Response<v1::DeleteAccountResponse>, Status> {
         let (tenant, request) = open(request)?;
-        AccountControl::new(&self.control, tenant).delete(&request.id).await.map_err(Problem::from)?;
+        self.control.delete_account(tenant, &request.id).await.map_err(Problem::from)?;
         Ok(Response::new(v1::DeleteAccountResponse {}))
     }
 
@@ -50,7 +48,7 @@ impl v1::account_service_server::AccountService for ControlServices {
         request: Request<v1::GetAccountRequest>,
     ) -> Result<Response<v1::GetAccountResponse>, Status> {
         let (tenant, request) = open(request)?;
-        let account = AccountControl::new(&self.control, tenant).find(&request.id).map_err(Problem::from)?;
+        let account = self.control.find_account(tenant, &request.id).map_err(Problem::from)?;
         Ok(Response::new(v1::GetAccountResponse { account: Some(to_message(&account)) }))
     }
 
@@ -60,7 +58,7 @@ impl v1::account_service_server::AccountService for ControlServices {
     ) -> Result<Response<v1::ListAccountsResponse>, Status> {
         let (tenant, v1::ListAccountsRequest { page_size, page_token }) = open(request)?;
         let list = PagedList::new("accounts");
-        let listed = AccountControl::new(&self.control, tenant).list(&list.request(page_size, &page_token)?);
+        let listed = self.control.list_accounts(tenant, &list.request(page_size, &page_token)?);
         Ok(Response::new(v1::ListAccountsResponse {
             accounts: listed.items.iter().map(to_message).collect(),
             next_page_token: list.token(listed.next),
@@ -72,7 +70,7 @@ impl v1::account_service_server::AccountService for ControlServices {
         request: Request<v1::GetAccountLimitsRequest>,
     ) -> Result<Response<v1::GetAccountLimitsResponse>, Status> {
         let (tenant, request) = open(request)?;
-        let found = LimitsControl::new(&self.control, tenant).find(&request.account_id);
+        let found = self.control.account_limits(tenant, &request.account_id);
         let LimitsView { limits, own } = found.map_err(Problem::from)?;
         let (limits, own) = (limits_message(limits.into()), limits_message(own));
         Ok(Response::new(v1::GetAccountLimitsResponse { limits: Some(limits), own: Some(own) }))
@@ -85,8 +83,10 @@ impl v1::account_service_server::AccountService for ControlServices {
         let (tenant, v1::UpdateAccountLimitsRequest { account_id, limits, update_mask }) = open(request)?;
         let mask = UpdateMask::read(update_mask, &LIMITS)?;
         let given = required("limits", limits)?;
-        let control = LimitsControl::new(&self.control, tenant);
-        let updated = control.update(&account_id, |stored| merged(&mask, stored, given)).await;
+        let updated = self
+            .control
+            .update_account_limits(tenant, &account_id, |stored| merged(&mask, stored, given))
+            .await;
         let LimitsView { limits, own } = updated.map_err(Problem::from)?;
         let (limits, own) = (limits_message(limits.into()), limits_message(own));
         Ok(Response::new(v1::UpdateAccountLimitsResponse { limits: Some(limits), own: Some(own) }))

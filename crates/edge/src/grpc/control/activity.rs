@@ -3,8 +3,8 @@
 use std::{fmt::Debug, mem::take, time::Duration};
 
 use fanfare_control::{
-    ActivityList, AttemptOutcome, AttemptRecord, AuditRecord, Control, DeliveryControl, ErrorRecord,
-    EventStatus, ListRequest, RouteFilter, Tenant,
+    ActivityRequest, AttemptOutcome, AttemptRecord, AuditRecord, Control, ErrorRecord, EventStatus,
+    ListRequest, RouteFilter,
 };
 use fanfare_model::KeyHash;
 use fanfare_proto::v1;
@@ -40,9 +40,10 @@ impl v1::activity_service_server::ActivityService for ActivityLogs {
         let (list, page) = paged(take(&mut request.page_size), &take(&mut request.page_token), &request)?;
         let route = RouteFilter::parse(&request.subscription_id, &request.sink_id).map_err(Problem::from)?;
         let (outcomes, event_id) = (outcomes(&request.outcomes)?, present(request.event_id));
+        let page = activity_request(request.times, page)?;
         let listed = self
-            .list(tenant, request.times, page)?
-            .attempts(route, event_id.as_deref(), &outcomes)
+            .0
+            .list_attempts(tenant, page, route, event_id.as_deref(), &outcomes)
             .await
             .map_err(Problem::from)?;
         let attempts = listed.items.into_iter().map(attempt).collect();
@@ -54,9 +55,7 @@ impl v1::activity_service_server::ActivityService for ActivityLogs {
         request: Request<v1::GetEventStatusRequest>,
     ) -> Result<Response<v1::GetEventStatusResponse>, Status> {
         let (tenant, v1::GetEventStatusRequest { subscription_id, event_source, event_id }) = open(request)?;
-        let status = DeliveryControl::new(&self.0)
-            .event_status(tenant, &subscription_id, &event_source, &event_id)
-            .await;
+        let status = self.0.event_status(tenant, &subscription_id, &event_source, &event_id).await;
         let status = match status.map_err(Problem::from)? {
             EventStatus::Unknown => v1::EventStatus::Unspecified,
             EventStatus::NotMatched => v1::EventStatus::NotMatched,
@@ -74,7 +73,8 @@ impl v1::activity_service_server::ActivityService for ActivityLogs {
         let (tenant, mut request) = open(request)?;
         let (list, page) = paged(take(&mut request.page_size), &take(&mut request.page_token), &request)?;
         let route = RouteFilter::parse(&request.subscription_id, &request.sink_id).map_err(Problem::from)?;
-        let listed = self.list(tenant, request.times, page)?.errors(route).await.map_err(Problem::from)?;
+        let page = activity_request(request.times, page)?;
+        let listed = self.0.list_errors(tenant, page, route).await.map_err(Problem::from)?;
         let errors = listed.items.into_iter().map(error).collect();
         Ok(Response::new(v1::ListErrorsResponse { errors, next_page_token: list.token(listed.next) }))
     }
@@ -86,25 +86,21 @@ impl v1::activity_service_server::ActivityService for ActivityLogs {
         let (tenant, mut request) = open(request)?;
         let (list, page) = paged(take(&mut request.page_size), &take(&mut request.page_token), &request)?;
         let name = present(request.name);
-        let listed =
-            self.list(tenant, request.times, page)?.audit(name.as_deref()).await.map_err(Problem::from)?;
+        let page = activity_request(request.times, page)?;
+        let listed = self.0.list_audit_records(tenant, page, name.as_deref()).await.map_err(Problem::from)?;
         let records = listed.items.into_iter().map(change).collect();
         Ok(Response::new(v1::ListAuditRecordsResponse { records, next_page_token: list.token(listed.next) }))
     }
 }
 
-impl ActivityLogs {
-    fn list(
-        &self,
-        tenant: Tenant,
-        times: Option<v1::TimeRange>,
-        page: ListRequest<u64>,
-    ) -> Result<ActivityList<'_>, Problem> {
-        let v1::TimeRange { start_time, end_time } = times.unwrap_or_default();
-        let from = start_time.map(|time| from_api("times.start_time", time)).transpose()?;
-        let before = end_time.map(|time| from_api("times.end_time", time)).transpose()?;
-        Ok(ActivityList { control: &self.0, tenant, from, before, page })
-    }
+fn activity_request(
+    times: Option<v1::TimeRange>,
+    page: ListRequest<u64>,
+) -> Result<ActivityRequest, Problem> {
+    let v1::TimeRange { start_time, end_time } = times.unwrap_or_default();
+    let from = start_time.map(|time| from_api("times.start_time", time)).transpose()?;
+    let before = end_time.map(|time| from_api("times.end_time", time)).transpose()?;
+    Ok(ActivityRequest { from, before, page })
 }
 
 /// A token is good for the same method with the same other arguments.

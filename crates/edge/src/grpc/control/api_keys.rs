@@ -1,6 +1,6 @@
 //! `fanfare.v1.ApiKeyService`.
 
-use fanfare_control::{ApiKey, ApiKeyControl, ApiKeySettings, CreatedApiKey, Resource, Role};
+use fanfare_control::{ApiKey, ApiKeySettings, CreatedApiKey, Resource, Role};
 use fanfare_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -20,7 +20,7 @@ impl v1::api_key_service_server::ApiKeyService for ControlServices {
         let (tenant, request) = open(request)?;
         let control = self.once(tenant, &request);
         let settings = settings(required("api_key", request.api_key)?)?;
-        let created = ApiKeyControl { control: &control, tenant }.create(&request.account_id, settings).await;
+        let created = control.create_api_key(tenant, &request.account_id, settings).await;
         let created = created.map_err(Problem::from)?;
         let (api_key, secret) = (Some(to_message(&created.key)), secret(&created));
         Ok(Response::new(v1::CreateApiKeyResponse { api_key, secret }))
@@ -31,7 +31,7 @@ impl v1::api_key_service_server::ApiKeyService for ControlServices {
         request: Request<v1::GetApiKeyRequest>,
     ) -> Result<Response<v1::GetApiKeyResponse>, Status> {
         let (tenant, request) = open(request)?;
-        let key = ApiKeyControl { control: &self.control, tenant }.get(&request.id).map_err(Problem::from)?;
+        let key = self.control.api_key(tenant, &request.id).map_err(Problem::from)?;
         Ok(Response::new(v1::GetApiKeyResponse { api_key: Some(to_message(&key)) }))
     }
 
@@ -42,9 +42,7 @@ impl v1::api_key_service_server::ApiKeyService for ControlServices {
         let (tenant, v1::ListApiKeysRequest { account_id, page_size, page_token }) = open(request)?;
         let list = PagedList::filtered("api keys", &account_id);
         let page = list.request(page_size, &page_token)?;
-        let listed = ApiKeyControl { control: &self.control, tenant }
-            .list(&account_id, &page)
-            .map_err(Problem::from)?;
+        let listed = self.control.list_api_keys(tenant, &account_id, &page).map_err(Problem::from)?;
         Ok(Response::new(v1::ListApiKeysResponse {
             api_keys: listed.items.iter().map(|key| to_message(key)).collect(),
             next_page_token: list.token(listed.next),
@@ -59,10 +57,7 @@ impl v1::api_key_service_server::ApiKeyService for ControlServices {
         let control = self.once(tenant, &request);
         let v1::RotateApiKeyRequest { id, expire_after, etag, .. } = request;
         let overlap_ms = expire_after.map(|after| duration_from_api("expire_after", after)).transpose()?;
-        let rotated = ApiKeyControl { control: &control, tenant }
-            .rotate(&id, overlap_ms, &etag)
-            .await
-            .map_err(Problem::from)?;
+        let rotated = control.rotate_api_key(tenant, &id, overlap_ms, &etag).await.map_err(Problem::from)?;
         let (api_key, secret) = (Some(to_message(&rotated.key)), secret(&rotated));
         Ok(Response::new(v1::RotateApiKeyResponse { api_key, secret }))
     }
@@ -72,10 +67,7 @@ impl v1::api_key_service_server::ApiKeyService for ControlServices {
         request: Request<v1::RevokeApiKeyRequest>,
     ) -> Result<Response<v1::RevokeApiKeyResponse>, Status> {
         let (tenant, v1::RevokeApiKeyRequest { id, etag }) = open(request)?;
-        let revoked = ApiKeyControl { control: &self.control, tenant }
-            .revoke(&id, &etag)
-            .await
-            .map_err(Problem::from)?;
+        let revoked = self.control.revoke_api_key(tenant, &id, &etag).await.map_err(Problem::from)?;
         Ok(Response::new(v1::RevokeApiKeyResponse { api_key: Some(to_message(&revoked)) }))
     }
 }

@@ -1,9 +1,6 @@
 //! `fanfare.v1.DeadLetterService`.
 
-use fanfare_control::{
-    Control, DeadLetter, DeadLetterOrder, DeadLetterSettings, DeliveryControl, RedriveControl, RedriveKind,
-    Tenant,
-};
+use fanfare_control::{Control, DeadLetter, DeadLetterOrder, DeadLetterSettings, RedriveKind, Tenant};
 use fanfare_model::EventIdHash;
 use fanfare_proto::{cloudevents::v1::CloudEvent, v1};
 use prost::Message;
@@ -31,10 +28,7 @@ impl v1::dead_letter_service_server::DeadLetterService for ControlServices {
         request: Request<v1::GetDeadLetterRequest>,
     ) -> Result<Response<v1::GetDeadLetterResponse>, Status> {
         let (tenant, request) = open(request)?;
-        let dead_letter = DeliveryControl::new(&self.control)
-            .dead_letter(tenant, &request.id)
-            .await
-            .map_err(Problem::from)?;
+        let dead_letter = self.control.dead_letter(tenant, &request.id).await.map_err(Problem::from)?;
         Ok(Response::new(v1::GetDeadLetterResponse { dead_letter: Some(to_message(dead_letter)) }))
     }
 
@@ -45,7 +39,7 @@ impl v1::dead_letter_service_server::DeadLetterService for ControlServices {
         let (tenant, request) = open(request)?;
         let v1::RedriveDeadLettersRequest { subscription_id, filter, request_id } = request;
         let wanted = redrives::request(subscription_id, RedriveKind::Deliver, filter, request_id)?;
-        let begun = RedriveControl::new(&self.control).start(tenant, wanted).await.map_err(Problem::from)?;
+        let begun = self.control.start_redrive(tenant, wanted).await.map_err(Problem::from)?;
         Ok(Response::new(v1::RedriveDeadLettersResponse { redrive: Some(redrives::message(&begun)) }))
     }
 
@@ -56,7 +50,7 @@ impl v1::dead_letter_service_server::DeadLetterService for ControlServices {
         let (tenant, request) = open(request)?;
         let v1::PurgeDeadLettersRequest { subscription_id, filter, request_id } = request;
         let wanted = redrives::request(subscription_id, RedriveKind::Purge, filter, request_id)?;
-        let begun = RedriveControl::new(&self.control).start(tenant, wanted).await.map_err(Problem::from)?;
+        let begun = self.control.start_redrive(tenant, wanted).await.map_err(Problem::from)?;
         Ok(Response::new(v1::PurgeDeadLettersResponse { redrive: Some(redrives::message(&begun)) }))
     }
 
@@ -65,8 +59,7 @@ impl v1::dead_letter_service_server::DeadLetterService for ControlServices {
         request: Request<v1::GetRedriveRequest>,
     ) -> Result<Response<v1::GetRedriveResponse>, Status> {
         let (tenant, request) = open(request)?;
-        let redrive =
-            RedriveControl::new(&self.control).get(tenant, &request.id).await.map_err(Problem::from)?;
+        let redrive = self.control.redrive(tenant, &request.id).await.map_err(Problem::from)?;
         Ok(Response::new(v1::GetRedriveResponse { redrive: Some(redrives::message(&redrive)) }))
     }
 
@@ -83,8 +76,7 @@ impl v1::dead_letter_service_server::DeadLetterService for ControlServices {
         request: Request<v1::CancelRedriveRequest>,
     ) -> Result<Response<v1::CancelRedriveResponse>, Status> {
         let (tenant, request) = open(request)?;
-        let redrive =
-            RedriveControl::new(&self.control).cancel(tenant, &request.id).await.map_err(Problem::from)?;
+        let redrive = self.control.cancel_redrive(tenant, &request.id).await.map_err(Problem::from)?;
         Ok(Response::new(v1::CancelRedriveResponse { redrive: Some(redrives::message(&redrive)) }))
     }
 }
@@ -107,7 +99,7 @@ async fn list(
         filter: redrives::filter_settings(filter)?,
         order: if newest_first { DeadLetterOrder::NewestFirst } else { DeadLetterOrder::OldestFirst },
     };
-    let listed = DeliveryControl::new(control).list_dead_letters(tenant, wanted, page).await?;
+    let listed = control.list_dead_letters(tenant, wanted, page).await?;
     let mut dead_letters: Vec<_> = listed.items.into_iter().map(to_message).collect();
     if !is_full {
         let stored = dead_letters.iter_mut().filter_map(|letter| letter.event.as_mut());

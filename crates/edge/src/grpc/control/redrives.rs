@@ -1,8 +1,8 @@
 //! Redrives of dead letters as messages.
 
 use fanfare_control::{
-    Control, DeadLetterFilter, DeadLetterFilterSettings, Redrive, RedriveControl, RedriveKind,
-    RedriveRequest, RedriveState, Tenant,
+    Control, DeadLetterFilter, DeadLetterFilterSettings, Redrive, RedriveKind, RedriveRequest, RedriveState,
+    Tenant,
 };
 use fanfare_proto::v1;
 
@@ -47,7 +47,7 @@ pub(super) async fn list(
     let list = PagedList::filtered("redrives", &subscription_id);
     let page = list.request(page_size, &page_token)?;
     let subscription_id = present(subscription_id);
-    let listed = RedriveControl::new(control).list(tenant, subscription_id.as_deref(), page).await?;
+    let listed = control.list_redrives(tenant, subscription_id.as_deref(), page).await?;
     let redrives = listed.items.iter().map(message).collect();
     Ok(v1::ListRedrivesResponse { redrives, next_page_token: list.token(listed.next) })
 }

@@ -2,7 +2,6 @@
 
 use fanfare_control::{
     Compatibility, NewSchema, Resource, Schema, SchemaSettings, Tenant, VersionedSchema, dataschema_uri,
-    subscriptions_of_schema,
 };
 use fanfare_proto::v1;
 use tonic::{Request, Response, Status};
@@ -40,7 +39,7 @@ impl v1::schema_service_server::SchemaService for ControlServices {
         let v1::CreateSchemaVersionRequest { schema_id, document, .. } = request;
         let created = control.create_schema_version(tenant, &schema_id, &document).await;
         let version = Some(with_document(&created.map_err(Problem::from)?));
-        let touched = subscriptions_of_schema(&self.control, tenant, &schema_id).map_err(Problem::from)?;
+        let touched = self.control.subscriptions_using_schema(tenant, &schema_id).map_err(Problem::from)?;
         let subscription_ids = touched.iter().map(ToString::to_string).collect();
         Ok(Response::new(v1::CreateSchemaVersionResponse { version, subscription_ids }))
     }

@@ -1,6 +1,6 @@
 //! Outcomes of subscriptions' events as messages.
 
-use fanfare_control::{Control, DeliveryControl, DeliveryState, RedriveControl, SubscriptionStats, Tenant};
+use fanfare_control::{Control, DeliveryState, SubscriptionStats, Tenant};
 use fanfare_proto::v1;
 
 use crate::{grpc::time::to_api, page::PagedList, problem::Problem};
@@ -10,9 +10,8 @@ pub(super) async fn get(
     tenant: Tenant,
     id: &str,
 ) -> Result<v1::SubscriptionStats, Problem> {
-    let deliveries = DeliveryControl::new(control);
-    deliveries.ensure_linearizable(tenant).await?;
-    message(control, tenant, id, deliveries.timed_stats(tenant, id).await?)
+    control.ensure_stats_linearizable(tenant).await?;
+    message(control, tenant, id, control.timed_subscription_stats(tenant, id).await?)
 }
 
 pub(super) async fn list(
@@ -22,9 +21,8 @@ pub(super) async fn list(
 ) -> Result<v1::ListSubscriptionStatsResponse, Problem> {
     let list = PagedList::new("subscription_stats");
     let page = list.request(request.page_size, &request.page_token)?;
-    let deliveries = DeliveryControl::new(control);
-    deliveries.ensure_linearizable(tenant).await?;
-    let listed = deliveries.list_stats(tenant, &page).await?;
+    control.ensure_stats_linearizable(tenant).await?;
+    let listed = control.list_subscription_stats(tenant, &page).await?;
     let stats = listed.items.into_iter().map(|(id, stats)| {
         let message = message(control, tenant, &id.to_string(), stats)?;
         Ok(v1::SubscriptionStats { partitions: Vec::new(), ..message })
@@ -39,8 +37,8 @@ fn message(
     id: &str,
     stats: SubscriptionStats,
 ) -> Result<v1::SubscriptionStats, Problem> {
-    let withdrawals = RedriveControl::new(control).withdrawals(tenant, id)?;
-    let draining_sink = DeliveryControl::new(control).draining_sink(tenant, id);
+    let withdrawals = control.withdrawals(tenant, id)?;
+    let draining_sink = control.draining_sink(tenant, id);
     let state = match stats.state {
         DeliveryState::Unknown => v1::DeliveryState::Unspecified,
         DeliveryState::Active => v1::DeliveryState::Active,

@@ -67,7 +67,7 @@ async fn delivery_state_is_the_same_after_a_crash() {
     assert_eq!(state.attachments[0].1, None);
     assert_eq!(node.partition.attachment(subscription(2)), None);
     assert_eq!(
-        node.partition.counters(account_id(1)).of(subscription(2)).unwrap().counters,
+        node.partition.counters(account_id(1), subscription(2)).unwrap().counters,
         Counters::default()
     );
 }
@@ -110,7 +110,7 @@ async fn subscription_that_starts_in_the_past_counts_alone_until_it_joins() {
     node.append(batch(1, &["g"])).await;
     node.advance(7, vec![reading(7, 4, 5, None)]).await.unwrap();
     assert_eq!(node.partition.attachment(subscription(2)).unwrap().matched_to, None);
-    assert_eq!(node.partition.counters(account_id(1)).of(subscription(2)).unwrap().counters.matched, 7);
+    assert_eq!(node.partition.counters(account_id(1), subscription(2)).unwrap().counters.matched, 7);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,7 +3,7 @@
 use fanfare_model::KeyHash;
 
 use super::*;
-use crate::{RecordBatchBuilder, is_to_be_replaced, scrub};
+use crate::RecordBatchBuilder;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn committed_events_are_read_back_at_dense_offsets() {
@@ -285,14 +285,14 @@ async fn scrub_finds_damage_that_nobody_reads() {
     let fs = node.stop().await;
     let node = Node::open(fs.clone(), small(), 1_000_000).await;
     let found = || node.open_backing().group.log().damage().map(str::to_owned);
-    scrub(&node.partition, u32::MAX).await;
+    node.partition.scrub(u32::MAX).await;
     assert_eq!(found(), None);
     let mut segments = fs.paths().into_iter().filter(|path| path.extension().is_some_and(|ext| ext == "seg"));
     let second = segments.nth(1).expect("there are several segments");
     fs.flip(&second, 8_000, 1);
-    scrub(&node.partition, u32::MAX).await;
+    node.partition.scrub(u32::MAX).await;
     assert!(found().is_some_and(|damage| damage.contains(&second.display().to_string())), "{:?}", found());
-    assert!(!is_to_be_replaced(&node.partition).await, "no other replica has what is lost");
+    assert!(!node.partition.needs_replacement().await, "no other replica has what is lost");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
