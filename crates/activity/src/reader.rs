@@ -51,10 +51,6 @@ pub struct ActivityPage<R> {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ActivityError {
-    #[error(
-        "this cluster keeps no such log yet: an operator runs `fanfare cluster upgrade` when every node has this version"
-    )]
-    NotKept,
     #[error(transparent)]
     Route(#[from] RouteError),
     #[error(transparent)]
@@ -71,9 +67,6 @@ impl ActivityReader<'_> {
         query: ActivityQuery,
         filter: impl RecordFilter<R>,
     ) -> Result<ActivityPage<R>, ActivityError> {
-        if self.catalog.view().cluster.format_version < R::STREAM.format_version() {
-            return Err(ActivityError::NotKept);
-        }
         if R::STREAM == Stream::Audit && query.end.is_none() {
             self.wait_for_audit(query.account).await;
         }

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// A tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Account {
     pub id: AccountId,
     /// Unique in the catalog.
@@ -18,6 +19,7 @@ pub struct Account {
 
 /// The partitions of `events` that an account's events go to, in routing order. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Shard {
     /// Raised when the list changes; an append under an older epoch is refused.
     pub epoch: u32,

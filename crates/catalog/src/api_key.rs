@@ -45,29 +45,25 @@ impl Role {
 
 /// A key of an account. Of its secret there is enough to recognise it, not to make it, unless it signs webhooks.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct ApiKey {
     pub id: KeyId,
     pub account: AccountId,
     pub description: String,
-    #[serde(default = "role_before_roles")]
     pub role: Role,
     /// See [`keyed_hash`].
     #[serde(with = "crate::hex::array")]
     pub secret_hash: [u8; 32],
     pub created: Timestamp,
     /// From then on the key is refused. A rotation brings it forward to the end of the overlap.
-    #[serde(default)]
     pub expires: Option<Timestamp>,
     /// Holds whatever a clock says.
-    #[serde(default)]
     pub revoked: Option<Timestamp>,
     /// The key that a rotation made in the place of this one.
-    #[serde(default)]
     pub successor: Option<KeyId>,
     /// The key's text, of one that signs the webhooks that sign as their account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signing_secret: Option<Secret>,
-    #[serde(default)]
     pub revision: u64,
 }
 
@@ -103,13 +99,8 @@ impl fmt::Debug for ApiKey {
     }
 }
 
-/// Before there were roles, every key could do everything in its account.
-pub(crate) fn role_before_roles() -> Role {
-    Role::Admin
-}
-
-/// HMAC-SHA-256 of the key's id, keyed with the SHA-256 `digest` of its secret: worthless under another id. That digest is
-/// what earlier formats stored.
+/// Returns the HMAC-SHA-256 of the key's id, keyed with the SHA-256 `digest` of its secret. The hash is not valid for
+/// any other id.
 pub(crate) fn keyed_hash(id: KeyId, digest: &[u8; 32]) -> [u8; 32] {
     let mut hmac = Hmac::<Sha256>::new_from_slice(digest).expect("HMAC takes a key of any length");
     hmac.update(id.as_bytes());

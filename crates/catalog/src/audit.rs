@@ -7,6 +7,7 @@ use serde_json::Value;
 
 /// The caller of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Actor {
     pub account: AccountId,
     pub key: KeyId,
@@ -14,6 +15,7 @@ pub struct Actor {
 
 /// One change of one object. Holds no secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct AuditRecord {
     /// Rises from record to record, across accounts; 0 of a request that the catalog does not see.
     pub number: u64,

@@ -11,7 +11,7 @@ use std::{
 
 use fanfare_environment::Environment;
 use fanfare_log::RollPolicy;
-use fanfare_model::{BrokerId, Stream, Timestamp};
+use fanfare_model::{BrokerId, Timestamp};
 use fanfare_raft::{
     FormatVersion, Group, GroupId, GroupMembership, GroupOptions, Host, LeadershipError, Member, ReplicaId,
     Role,
@@ -334,9 +334,7 @@ impl Catalog {
 
     /// Makes one change. Answers when the change is applied and `view` shows it.
     async fn change(&self, change: Change) -> Result<Changed, ChangeError> {
-        let actor =
-            self.actor.filter(|_| self.view().cluster.format_version >= Stream::Audit.format_version());
-        let command = Command::new(self.now(), change).under(self.conditions.clone()).by(actor);
+        let command = Command::new(self.now(), change).under(self.conditions.clone()).by(self.actor);
         self.shared.changes.make(&command).await
     }
 }

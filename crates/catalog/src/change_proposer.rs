@@ -72,7 +72,7 @@ impl ChangeProposer {
         let until = time::Instant::now() + ELECTION_WAIT;
         loop {
             self.ensure_linearizable().await?;
-            command.check_readable_in(&self.views.borrow().cluster)?;
+            command.check_supported_by(&self.views.borrow().cluster)?;
             // A change that is refused now is not worth an entry. It is checked again when it is applied.
             let expected = self.group.read(|machine| machine.state.clone()).dry_run(command)?;
             if planted(Bug::ChangeBeforeCommit) {

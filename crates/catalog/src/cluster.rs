@@ -5,15 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use fanfare_model::{AccountId, BrokerId, PartitionId, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The newest format version that this program reads and writes. Version 2 added the delivery, error and audit logs, version 3 the
-/// commands of version 9, the limit of subaccounts, and their names within a family, version 4 the leases of sinks.
-pub const FORMAT_VERSION: u32 = 4;
+use crate::{FORMAT_VERSION, Feature};
 
 /// Brokers, replicas and settings at one revision.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterView {
-    /// The lowest format version of the members. Leaders encode nothing above it.
+    /// The format version that every node supports. It determines which [`Feature`]s may be used, and never decreases.
     pub format_version: u32,
     /// Limits of every account that has none of its own.
     pub limits: AccountLimits,
@@ -39,9 +37,7 @@ pub struct AccountLimits {
     pub subscriptions_max: u64,
     pub event_types_max: u64,
     pub schemas_max: u64,
-    /// Bytes of the documents of all versions of all schemas. The default is not written, so that catalogs from before
-    /// this limit keep their bytes.
-    #[serde(default = "schema_documents_bytes_max", skip_serializing_if = "is_default_bytes")]
+    /// Bytes of the documents of all versions of all schemas.
     pub schema_documents_bytes_max: u64,
     /// Published in a second; [`Self::UNLIMITED`] is no limit.
     #[serde(default = "unlimited", skip_serializing_if = "is_unlimited")]
@@ -52,7 +48,6 @@ pub struct AccountLimits {
     /// Bytes of events within their retention; likewise.
     #[serde(default = "unlimited", skip_serializing_if = "is_unlimited")]
     pub retained_bytes_max: u64,
-    #[serde(default = "subaccounts_max", skip_serializing_if = "is_default_subaccounts")]
     pub subaccounts_max: u64,
 }
 
@@ -65,13 +60,9 @@ pub struct OwnLimits {
     pub event_types_max: Option<u64>,
     pub schemas_max: Option<u64>,
     pub schema_documents_bytes_max: Option<u64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub events_per_second_max: Option<u64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_per_second_max: Option<u64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained_bytes_max: Option<u64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subaccounts_max: Option<u64>,
 }
 
@@ -106,14 +97,6 @@ pub struct PlacedReplica {
 
 impl AccountLimits {
     pub const UNLIMITED: u64 = u64::MAX;
-
-    pub(crate) fn needs_version_9(&self) -> bool {
-        !is_unlimited(&self.retained_bytes_max) || !is_default_subaccounts(&self.subaccounts_max)
-    }
-
-    pub(crate) fn has_rates(&self) -> bool {
-        (self.events_per_second_max, self.bytes_per_second_max) != (Self::UNLIMITED, Self::UNLIMITED)
-    }
 
     /// With `own` in the place of these, where it has any.
     #[must_use]
@@ -159,6 +142,12 @@ impl Broker {
 }
 
 impl ClusterView {
+    /// Returns whether the cluster's format version allows nodes to use `feature`.
+    #[must_use]
+    pub fn supports(&self, feature: Feature) -> bool {
+        feature.version() <= self.format_version
+    }
+
     /// False if the cluster has been raised above this program: it could not read what the others write.
     pub(crate) fn is_readable(&self) -> bool {
         self.format_version <= FORMAT_VERSION
@@ -186,8 +175,7 @@ impl ClusterView {
 impl Default for ClusterView {
     fn default() -> Self {
         Self {
-            // Every log begins with this state, also one that an older program wrote.
-            format_version: 1,
+            format_version: Feature::Baseline.version(),
             limits: AccountLimits::default(),
             own_limits: BTreeMap::new(),
             brokers: BTreeMap::new(),
@@ -205,27 +193,13 @@ impl Default for AccountLimits {
             subscriptions_max: 100,
             event_types_max: 1000,
             schemas_max: 1000,
-            schema_documents_bytes_max: schema_documents_bytes_max(),
+            schema_documents_bytes_max: 16 << 20,
             events_per_second_max: Self::UNLIMITED,
             bytes_per_second_max: Self::UNLIMITED,
             retained_bytes_max: Self::UNLIMITED,
-            subaccounts_max: subaccounts_max(),
+            subaccounts_max: 100,
         }
     }
-}
-
-impl OwnLimits {
-    pub(crate) fn has_rates(&self) -> bool {
-        self.events_per_second_max.or(self.bytes_per_second_max).is_some()
-    }
-}
-
-fn subaccounts_max() -> u64 {
-    100
-}
-
-fn is_default_subaccounts(limit: &u64) -> bool {
-    *limit == subaccounts_max()
 }
 
 fn unlimited() -> u64 {
@@ -234,12 +208,4 @@ fn unlimited() -> u64 {
 
 fn is_unlimited(limit: &u64) -> bool {
     *limit == AccountLimits::UNLIMITED
-}
-
-fn schema_documents_bytes_max() -> u64 {
-    16 << 20
-}
-
-fn is_default_bytes(bytes: &u64) -> bool {
-    *bytes == schema_documents_bytes_max()
 }

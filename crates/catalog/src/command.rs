@@ -6,40 +6,21 @@
 use std::collections::BTreeMap;
 
 use fanfare_model::{
-    AccountId, BrokerId, KeyId, PartitionId, ReplicaId, Secret, SinkId, StartAt, SubscriptionId, Timestamp,
+    AccountId, BrokerId, KeyId, PartitionId, ReplicaId, Secret, SinkConfig, SinkId, StartAt, Stream,
+    SubscriptionId, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AccountLimits, Actor, ChangeError, ClusterChange, ClusterView, NewEventType, NewSink, NewSubscription,
-    RequestId, Role,
-    api_key::{keyed_hash, role_before_roles},
-    json_schema::Compatibility,
+    AccountLimits, Actor, ChangeError, ClusterChange, ClusterView, FORMAT_VERSION, Feature, NewEventType,
+    NewSink, NewSubscription, RequestId, Role, json_schema::Compatibility,
 };
-
-/// Version of the newest commands that this program reads and writes. A command has the version that its change came with, so
-/// that a cluster goes on while its nodes are upgraded, until somebody makes a newer change. From version 9 on, such a change waits for
-/// the cluster's format version.
-const VERSION: u32 = 9;
-/// Version of subaccounts, audit records and all that came with them.
-const SUBACCOUNTS: u32 = 8;
-/// Version of changes of the cluster by operators.
-const CLUSTER_CHANGES: u32 = 7;
-/// Version of all changes that no later version brought.
-const VERSION_BEFORE: u32 = 6;
-/// The oldest version that this program reads. Version 4 added the delivery settings of sinks, version 5 conditions and
-/// the secret before a rotation, version 6 certificates of sinks, and the roles and ends of keys, version 7 changes of
-/// the cluster by operators, version 8 subaccounts, the end of accounts, keys that sign webhooks, promises of schemas,
-/// wildcards, rates of publishing, subscriptions that begin anew, system types, more settings and kinds of sinks, and audit records,
-/// version 9 limits of retained bytes and of subaccounts, and repoints that drain the old sink.
-const OLDEST: u32 = 3;
-/// Earlier commands carry the bare hash of a key's secret.
-const KEYED_HASHES_SINCE: u32 = 6;
 
 /// One change, at one time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Command {
+    /// The cluster format version that the change requires.
     #[serde(rename = "v")]
     version: u32,
     /// The proposer's clock; a state's time never goes back.
@@ -110,7 +91,6 @@ pub(crate) enum Change {
         id: String,
         description: String,
         document: String,
-        #[serde(default, skip_serializing_if = "Compatibility::is_default")]
         compatibility: Compatibility,
     },
     CreateSchemaVersion {
@@ -123,7 +103,6 @@ pub(crate) enum Change {
         id: String,
         description: String,
         expected_revision: Option<u64>,
-        #[serde(default, skip_serializing_if = "Compatibility::is_default")]
         compatibility: Compatibility,
     },
     DeleteSchema {
@@ -204,40 +183,72 @@ pub(crate) enum Change {
     Cluster(ClusterChange),
     /// The audit records of each account up to this number are in the audit log.
     AuditWritten(BTreeMap<AccountId, u64>),
+    /// Does nothing, but requires [`Feature::Future`].
+    #[cfg(test)]
+    Future,
 }
 
 impl Change {
-    fn version(&self) -> u32 {
-        let signs = |key: &KeyRecord| key.signing_secret.is_some();
-        let is_new = match self {
-            Self::UpdateSubscription { spec, .. } if spec.drains_old_sink => return VERSION,
-            Self::SetLimits(limits) if limits.needs_version_9() => {
-                return VERSION;
+    /// Returns the newest feature that a node needs in order to apply this change.
+    ///
+    /// Do not add wildcard arms: a new kind of change, sink or stream must not compile until it has a feature. A new
+    /// field needs an arm too, and must be omitted from the JSON while it is unset, because nodes reject unknown fields.
+    fn requires(&self) -> Feature {
+        match self {
+            Self::CreateSink { sink, .. } | Self::UpdateSink { sink, .. } => match sink.config {
+                SinkConfig::Webhook(_) | SinkConfig::Kinesis(_) | SinkConfig::Segment(_) => Feature::Baseline,
+            },
+            Self::AssignReplicas { partitions, .. } | Self::RemoveReplicas { partitions, .. } => partitions
+                .iter()
+                .map(|partition| stream_feature(partition.stream))
+                .max_by_key(|feature| feature.version())
+                .unwrap_or(Feature::Baseline),
+            Self::ReplaceReplica { partition, .. }
+            | Self::Cluster(ClusterChange::PreferLeader { partition, .. }) => {
+                stream_feature(partition.stream)
             }
-            Self::Cluster(ClusterChange::OwnLimits { limits, .. })
-                if limits.retained_bytes_max.or(limits.subaccounts_max).is_some() =>
-            {
-                return VERSION;
-            }
-            Self::CreateAccount(account) => account.parent.is_some(),
-            Self::DeleteAccount { .. } | Self::SeekSubscription { .. } | Self::AuditWritten(_) => true,
-            Self::CreateSchema { compatibility, .. } | Self::UpdateSchema { compatibility, .. } => {
-                !compatibility.is_default()
-            }
-            Self::CreateKey { key, .. } | Self::RotateKey { successor: key, .. } => signs(key),
-            Self::CreateSink { sink, .. } | Self::UpdateSink { sink, .. } => sink.needs_version_8(),
-            Self::CreateSubscription { subscription, .. } => subscription.spec.is_open_ended(),
-            Self::UpdateSubscription { spec, .. } => spec.is_open_ended(),
-            Self::CreateEventType { event_type, .. } | Self::UpdateEventType { event_type, .. } => {
-                event_type.is_system || !event_type.sink_kinds.is_empty()
-            }
-            Self::SetLimits(limits) => limits.has_rates(),
-            Self::Cluster(ClusterChange::OwnLimits { limits, .. }) if limits.has_rates() => true,
-            Self::Cluster(ClusterChange::Upgrade { .. }) => true,
-            Self::Cluster(_) => return CLUSTER_CHANGES,
-            _ => false,
-        };
-        if is_new { SUBACCOUNTS } else { VERSION_BEFORE }
+            Self::CreateAccount(_)
+            | Self::DeleteAccount { .. }
+            | Self::Bootstrap { .. }
+            | Self::CreateKey { .. }
+            | Self::RotateKey { .. }
+            | Self::RevokeKey { .. }
+            | Self::CreateEventType { .. }
+            | Self::UpdateEventType { .. }
+            | Self::DeleteEventType { .. }
+            | Self::CreateSchema { .. }
+            | Self::CreateSchemaVersion { .. }
+            | Self::UpdateSchema { .. }
+            | Self::DeleteSchema { .. }
+            | Self::DeleteSink { .. }
+            | Self::CreateSubscription { .. }
+            | Self::UpdateSubscription { .. }
+            | Self::DeleteSubscription { .. }
+            | Self::PauseSubscription { .. }
+            | Self::ResumeSubscription { .. }
+            | Self::SeekSubscription { .. }
+            | Self::RegisterBroker(_)
+            | Self::ReplaceBroker { .. }
+            | Self::JoinBroker { .. }
+            | Self::SetLimits(_)
+            | Self::Cluster(
+                ClusterChange::Drain { .. }
+                | ClusterChange::Undrain { .. }
+                | ClusterChange::OwnLimits { .. }
+                | ClusterChange::Upgrade { .. },
+            )
+            | Self::AuditWritten(_) => Feature::Baseline,
+            #[cfg(test)]
+            Self::Future => Feature::Future,
+        }
+    }
+}
+
+fn stream_feature(stream: Stream) -> Feature {
+    match stream {
+        Stream::Events | Stream::DeadLetters | Stream::Attempts | Stream::Errors | Stream::Audit => {
+            Feature::Baseline
+        }
     }
 }
 
@@ -270,9 +281,7 @@ pub(crate) struct KeyRecord {
     pub(crate) description: String,
     #[serde(with = "crate::hex::array")]
     pub(crate) secret_hash: [u8; 32],
-    #[serde(default = "role_before_roles")]
     pub(crate) role: Role,
-    #[serde(default)]
     pub(crate) expires: Option<Timestamp>,
     /// The key's text, of one that signs webhooks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -291,10 +300,8 @@ pub(crate) struct CreatedSubscription {
 /// understand them, so they fail the group.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CommandError {
-    #[error("is of version {version} and this program knows up to {VERSION}")]
+    #[error("requires format version {version}, but this binary supports only up to {FORMAT_VERSION}")]
     Newer { version: u32 },
-    #[error("is of version {version}, written by an older program: this one reads from {OLDEST} on")]
-    Older { version: u32 },
     #[error("is of the unknown kind {kind}")]
     UnknownKind { kind: u8 },
     #[error("is malformed: {0}")]
@@ -303,7 +310,7 @@ pub(crate) enum CommandError {
 
 impl Command {
     pub(crate) fn new(time: Timestamp, change: Change) -> Self {
-        Self { version: change.version(), time, change, conditions: None, actor: None }
+        Self { version: change.requires().version(), time, change, conditions: None, actor: None }
     }
 
     /// The command under the conditions of its caller.
@@ -312,21 +319,23 @@ impl Command {
     }
 
     pub(crate) fn by(self, actor: Option<Actor>) -> Self {
-        Self {
-            actor,
-            version: if actor.is_some() { self.version.max(SUBACCOUNTS) } else { self.version },
-            ..self
-        }
+        Self { actor, ..self }
     }
 
+    /// Checks that every node in `cluster` can apply the command.
+    ///
     /// # Errors
-    /// If another member may run a program that would stop at this command.
-    pub(crate) fn check_readable_in(&self, cluster: &ClusterView) -> Result<(), ChangeError> {
-        if self.version > SUBACCOUNTS && cluster.format_version < 3 && cluster.brokers.len() > 1 {
-            let problem = "is too new for this cluster: an operator runs `fanfare cluster upgrade` when every node has this version";
-            return Err(ChangeError::invalid("request", problem));
+    /// [`ChangeError::Invalid`] if the change requires a feature above the cluster's format version.
+    pub(crate) fn check_supported_by(&self, cluster: &ClusterView) -> Result<(), ChangeError> {
+        if cluster.supports(self.change.requires()) {
+            return Ok(());
         }
-        Ok(())
+        let problem = format!(
+            "requires cluster format version {}, but the cluster is at version {}. Upgrade every node, then run \
+             `fanfare cluster upgrade`",
+            self.version, cluster.format_version
+        );
+        Err(ChangeError::invalid("request", problem))
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -337,17 +346,10 @@ impl Command {
         let malformed = |error: serde_json::Error| CommandError::Malformed(error.to_string());
         // The version comes first: the rest of a newer command need not parse.
         let Header { version } = serde_json::from_slice(bytes).map_err(malformed)?;
-        let mut command: Self = match version {
-            OLDEST..=VERSION => serde_json::from_slice(bytes).map_err(malformed)?,
-            0..OLDEST => return Err(CommandError::Older { version }),
-            _ => return Err(CommandError::Newer { version }),
-        };
-        if version < KEYED_HASHES_SINCE
-            && let Change::Bootstrap { key, .. } | Change::CreateKey { key, .. } = &mut command.change
-        {
-            key.secret_hash = keyed_hash(key.id, &key.secret_hash);
+        if version > FORMAT_VERSION {
+            return Err(CommandError::Newer { version });
         }
-        Ok(command)
+        serde_json::from_slice(bytes).map_err(malformed)
     }
 }
 

@@ -23,6 +23,7 @@ pub enum EventTypeStatus {
 
 /// A kind of event of one account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct EventType {
     pub name: String,
     pub description: String,
@@ -67,10 +68,10 @@ pub struct NewEventType {
 
 /// A named JSON Schema of one account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Schema {
     pub id: String,
     pub description: String,
-    #[serde(default, skip_serializing_if = "Compatibility::is_default")]
     pub compatibility: Compatibility,
     /// Index i is version i + 1; a version never changes and the list never shrinks.
     pub versions: Vec<SchemaVersion>,
@@ -116,6 +117,7 @@ pub struct CreatedSchemaVersion {
 
 /// One immutable version of a schema.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct SchemaVersion {
     /// As registered, byte for byte.
     pub document: Arc<str>,

@@ -287,7 +287,7 @@ impl SchemaCache {
     /// The cached validator, or a new one, which takes as long as [`compile`].
     ///
     /// # Errors
-    /// As [`compile`]. A registered document fails only if an earlier program had wider limits.
+    /// As [`compile`].
     pub fn compiled(&self, document: &Arc<str>) -> Result<Arc<CompiledSchema>, SchemaProblem> {
         if let Some(compiled) = self.cached(document) {
             return Ok(compiled);

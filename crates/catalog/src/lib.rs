@@ -16,6 +16,7 @@ mod audit;
 mod cluster;
 mod cluster_change;
 mod event_type;
+mod feature;
 mod key;
 mod request;
 mod subscription;
@@ -37,13 +38,14 @@ pub use account::{Account, Shard};
 pub use api_key::{ApiKey, Role};
 pub use audit::{Actor, AuditRecord};
 pub use catalog::{Catalog, CatalogOptions};
-pub use cluster::{AccountLimits, Broker, ClusterView, FORMAT_VERSION, OwnLimits, PlacedReplica};
+pub use cluster::{AccountLimits, Broker, ClusterView, OwnLimits, PlacedReplica};
 pub use cluster_change::ClusterChange;
 pub use encryption::{DecryptionError, EncryptionKeys, EncryptionKeysError};
 pub use error::{ChangeError, ObjectKind, OpenError};
 pub use event_type::{
     CreatedSchemaVersion, EventType, EventTypeStatus, NewEventType, Schema, SchemaSettings, SchemaVersion,
 };
+pub use feature::{FORMAT_VERSION, Feature};
 pub use key::{NewKey, Tenant, key_text};
 pub use request::{RequestId, RequestRecord, RequestedObject};
 pub use subscription::{NewSink, NewSubscription, SinkChange};

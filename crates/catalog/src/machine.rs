@@ -109,7 +109,7 @@ impl StateMachine for Machine {
         self.apply_frame(frame)
     }
 
-    /// Every command is of the first format: no later one exists.
+    /// Commands are checked against the cluster's format version before they are encrypted and proposed.
     fn format_version(_proposal: &Proposal) -> FormatVersion {
         FormatVersion::FIRST
     }
@@ -144,7 +144,7 @@ impl StateMachine for Machine {
             let detail = error.to_string();
             match error {
                 DocumentError::Newer => MachineError::Newer { detail },
-                DocumentError::Older | DocumentError::Malformed => MachineError::Invalid { detail },
+                DocumentError::Malformed => MachineError::Invalid { detail },
             }
         })?;
         if restored.applied_index() > self.state.applied_index() {
@@ -189,7 +189,7 @@ fn machine_error(error: CommandError) -> MachineError {
     let detail = format!("the command {error}");
     match error {
         CommandError::Newer { .. } | CommandError::UnknownKind { .. } => MachineError::Newer { detail },
-        CommandError::Older { .. } | CommandError::Malformed(_) => MachineError::Invalid { detail },
+        CommandError::Malformed(_) => MachineError::Invalid { detail },
     }
 }
 

@@ -38,6 +38,7 @@ impl RequestId {
 
 /// A request that was carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct RequestRecord {
     pub id: String,
     #[serde(with = "crate::hex::array")]
@@ -58,7 +59,7 @@ impl RequestRecord {
 
 /// The object that a request made or changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum RequestedObject {
     Account(AccountId),
     ApiKey(KeyId),

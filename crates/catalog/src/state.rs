@@ -140,6 +140,8 @@ impl Draft<'_> {
 
     fn change(&mut self, change: Change) -> Result<Object, ChangeError> {
         match change {
+            #[cfg(test)]
+            Change::Future => Ok(Object::Nothing),
             Change::CreateAccount(account) => accounts::create(self, account),
             Change::DeleteAccount { account } => accounts::delete(self, account),
             Change::Bootstrap { account, key } => accounts::bootstrap(self, account, key),

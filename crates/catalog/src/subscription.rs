@@ -1,6 +1,6 @@
 //! Requests to create and change sinks and subscriptions.
 
-use fanfare_model::{DeliverySettings, SinkConfig, SinkId, SubscribedType, WebhookMethod};
+use fanfare_model::{DeliverySettings, SinkConfig, SinkId, SubscribedType};
 use serde::{Deserialize, Serialize};
 
 /// A destination, and the way to deliver to it.
@@ -9,34 +9,12 @@ use serde::{Deserialize, Serialize};
 pub struct NewSink {
     pub description: String,
     pub config: SinkConfig,
-    #[serde(default)]
     pub delivery: DeliverySettings,
-}
-
-impl NewSink {
-    /// True if it has a setting that commands before version 8 do not know.
-    pub(crate) fn needs_version_8(&self) -> bool {
-        !self.delivery.profile.is_standard()
-            || match &self.config {
-                SinkConfig::Webhook(webhook) => {
-                    webhook.signs_as_account
-                        || webhook.method == WebhookMethod::Get
-                        || !webhook.headers.is_empty()
-                }
-                SinkConfig::Kinesis(_) => false,
-                SinkConfig::Segment(_) => true,
-            }
-    }
 }
 
 impl NewSubscription {
     /// The catalog refuses more types and wildcards.
     pub const TYPES_MAX: usize = 100;
-
-    /// True if it chooses types or accounts that are made later.
-    pub(crate) fn is_open_ended(&self) -> bool {
-        self.includes_subaccounts || self.types.iter().any(|chosen| chosen.prefix().is_some())
-    }
 }
 
 /// Replaces a sink's description, configuration and delivery settings. Its kind stays.

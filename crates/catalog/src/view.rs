@@ -11,6 +11,7 @@ use crate::{
 
 /// One account and its objects: immutable, shared.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct AccountView {
     pub account: Account,
     pub event_types: BTreeMap<String, Arc<EventType>>,
@@ -19,7 +20,6 @@ pub struct AccountView {
     pub subscriptions: BTreeMap<SubscriptionId, Arc<Subscription>>,
     pub keys: BTreeMap<KeyId, Arc<ApiKey>>,
     /// Carried-out requests by the ids that their callers chose.
-    #[serde(default)]
     pub requests: BTreeMap<String, Arc<RequestRecord>>,
     /// Records that are not known to be in the audit log, by their numbers.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -78,13 +78,13 @@ impl Replicas {
         let enough = catalog.wait_for(|view| view.cluster.brokers.len() >= parts.replication).await;
         drop(enough.map_err(|_| OpenError::Place(ChangeError::Unavailable))?);
         upgrade_if_safe(&parts).await.map_err(OpenError::Place)?;
-        let placed_at = place_missing(&parts).await.map_err(OpenError::Place)?;
+        place_missing(&parts).await.map_err(OpenError::Place)?;
         let view = catalog.borrow_and_update().clone();
         let here = parts.placed_here(&view.cluster);
         let opened = try_join_all(here.into_iter().map(|placed| parts.open_replica(placed))).await?;
         let open = opened.into_iter().map(|replica| (replica.partition.id(), replica)).collect();
         let forwarder = parts.forwarder.clone();
-        let keeper = Keeper { parts, open, placed_at, locations: watch::Sender::new(Arc::default()) };
+        let keeper = Keeper { parts, open, locations: watch::Sender::new(Arc::default()) };
         keeper.publish(&view.cluster);
         let directory = Directory::new(keeper.locations.subscribe(), forwarder);
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
@@ -199,31 +199,25 @@ fn members(cluster: &ClusterView, placed: &[PlacedReplica]) -> Vec<Member> {
     placed.iter().filter_map(member).collect()
 }
 
-/// Takes the newest format where no older program can be a member: alone, and at the founding.
+/// Raises the format version automatically if no node can be running an older binary: in a single-node deployment, and
+/// while a new cluster bootstraps.
 async fn upgrade_if_safe(parts: &ReplicasParts) -> Result<(), ChangeError> {
     let cluster = parts.catalog.view().cluster.clone();
-    // Later formats make audit records, which would wait for ever without their stream.
-    let has_audit = parts.streams.iter().any(|stream| stream.stream == Stream::Audit);
-    if has_audit
-        && FORMAT_VERSION > cluster.format_version
-        && (parts.replication == 1 || cluster.replicas.is_empty())
-    {
+    if FORMAT_VERSION > cluster.format_version && (parts.replication == 1 || cluster.replicas.is_empty()) {
         parts.catalog.change_cluster(ClusterChange::Upgrade { format_version: FORMAT_VERSION }).await?;
     }
     Ok(())
 }
 
-/// Places the streams of the cluster's format version, and answers that version. Several nodes may do this at once: a replica
-/// that another has placed stays as it is.
-async fn place_missing(parts: &ReplicasParts) -> Result<u32, ChangeError> {
+/// Places the missing replicas of the configured streams. Several nodes may do this concurrently: a replica that another
+/// node has already placed is left unchanged.
+async fn place_missing(parts: &ReplicasParts) -> Result<(), ChangeError> {
     let cluster = parts.catalog.view().cluster.clone();
-    let known =
-        parts.streams.iter().filter(|stream| stream.stream.format_version() <= cluster.format_version);
-    let streams: Vec<_> = known.map(|stream| (stream.stream, stream.partitions)).collect();
+    let streams: Vec<_> = parts.streams.iter().map(|stream| (stream.stream, stream.partitions)).collect();
     for (broker, partitions) in placement::missing(&cluster, &streams, parts.replication) {
         parts.catalog.assign_replicas(broker, partitions).await?;
     }
-    Ok(cluster.format_version)
+    Ok(())
 }
 
 impl PlacedHere {
@@ -236,8 +230,6 @@ impl PlacedHere {
 struct Keeper {
     parts: ReplicasParts,
     open: BTreeMap<PartitionId, OpenReplica>,
-    /// The format version whose streams are placed.
-    placed_at: u32,
     locations: watch::Sender<Arc<Locations>>,
 }
 
@@ -245,12 +237,6 @@ impl Keeper {
     async fn run(mut self, mut catalog: watch::Receiver<Arc<View>>, stop: CancellationToken) {
         loop {
             let view = catalog.borrow_and_update().clone();
-            if view.cluster.format_version > self.placed_at {
-                match place_missing(&self.parts).await {
-                    Ok(version) => self.placed_at = version,
-                    Err(error) => tracing::warn!(%error, "failed to place new streams; trying again"),
-                }
-            }
             self.follow(&view.cluster).await;
             let is_whole = self.replace_damaged().await;
             let is_settled = self.change_members(&view.cluster).await && is_whole;

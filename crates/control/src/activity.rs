@@ -108,7 +108,6 @@ impl Control {
         let query = ActivityQuery { account: tenant.account(), from, before, end: after.map(Offset), limit };
         match self.delivery.activity().list(query, filter).await {
             Ok(page) => Ok(Listed { items: page.records, next: page.next.map(|next| next.0) }),
-            Err(error @ ActivityError::NotKept) => Err(FieldViolation::new("log", error.to_string()).into()),
             Err(ActivityError::Route(elsewhere)) => Err(elsewhere.into()),
             Err(ActivityError::Read(damage)) => {
                 Err(ControlError::Damaged { damage, consequence: Unreadable::RecordsUnreadable })

@@ -17,8 +17,6 @@ use crate::{
     sink_pool::OpenSink,
 };
 
-/// The format version from which every node grants leases. Below it, each node counts for itself.
-const LEASES_FORMAT_VERSION: u32 = 4;
 /// Longest wait for a leader before the directory is asked again.
 const LEADER_WAIT: Duration = Duration::from_secs(1);
 
@@ -93,7 +91,6 @@ impl SinkAdmission {
     fn counting_partition(&self, sink: &OpenSink) -> Option<Partition> {
         let view = sink.limiter.has_own_limits().then(|| self.catalog.view())?;
         let index = *view.account(sink.account)?.account.shard.partitions.first()?;
-        let partition = self.directory.local(PartitionId::events(index)).ok()?;
-        (view.cluster.format_version >= LEASES_FORMAT_VERSION).then_some(partition)
+        self.directory.local(PartitionId::events(index)).ok()
     }
 }

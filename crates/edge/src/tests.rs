@@ -18,10 +18,7 @@ use std::{
 };
 
 use fanfare_activity::{ActivityWriter, AttemptBudget, Recorder};
-use fanfare_catalog::{
-    Catalog, CatalogOptions, ClusterChange, EventTypeStatus, FORMAT_VERSION, NewEventType, NewKey, Tenant,
-    ViewStorage,
-};
+use fanfare_catalog::{Catalog, CatalogOptions, EventTypeStatus, NewEventType, NewKey, Tenant, ViewStorage};
 use fanfare_cluster::{Directory, append_limits};
 use fanfare_control::{ClusterControl, Control};
 use fanfare_delivery::{Delivery, DeliveryOptions, DeliveryParts, RetryPolicy};
@@ -196,7 +193,6 @@ impl Node {
         let directory = Directory::of_local(events.iter().cloned().chain(others));
         let recorder = Recorder::new(AttemptBudget { bytes: 1 << 30, period_ms: 1000 });
         if keeps_activity {
-            catalog.change_cluster(ClusterChange::Upgrade { format_version: FORMAT_VERSION }).await.unwrap();
             let writer = ActivityWriter {
                 recorder: recorder.clone(),
                 catalog: catalog.clone(),

@@ -65,10 +65,12 @@ pub enum OpenError {
         first_offset: u64,
         end_offset: u64,
     },
+    /// The directory as a whole has an older or newer format. Its contents have not been modified.
     #[error(
-        "data directory {path} was written by an older version (format {version}); this version cannot read it"
+        "data directory {path} has format version {found}, but this binary supports only version {supported}. Run the \
+         Fanfare version that wrote the directory, or use a new, empty data directory. No data was modified"
     )]
-    Older { path: String, version: u32 },
+    UnsupportedFormat { path: String, found: u32, supported: u32 },
     #[error("{path} was written by a newer format, version {version}")]
     Newer { path: String, version: u32 },
     #[error("log {name} belongs to replica {recorded}, not {asked}")]

@@ -216,14 +216,6 @@ impl Store {
         self.handle.shared.pool.exclude(&log.log.dir);
     }
 
-    /// Removes every spare file. Blocking.
-    ///
-    /// # Errors
-    /// If the disk fails.
-    pub fn clear_pool(&self) -> io::Result<()> {
-        self.handle.shared.pool.clear(&*self.handle.shared.fs)
-    }
-
     /// Replaces a small file atomically (temporary, sync, rename, directory sync), with magic, version, length and
     /// crc around `bytes`. Blocking.
     pub fn save_file(&self, name: &str, version: u32, bytes: &[u8]) -> Result<(), Fatal> {

@@ -45,19 +45,11 @@ impl Stream {
             Self::Audit => 5,
         }
     }
-
-    /// The first format version of a cluster in which every node knows the stream.
-    #[must_use]
-    pub fn format_version(self) -> u32 {
-        match self {
-            Self::Events | Self::DeadLetters => 1,
-            Self::Attempts | Self::Errors | Self::Audit => 2,
-        }
-    }
 }
 
 /// One Raft group and its log: the unit of order, replication, leadership and delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct PartitionId {
     pub stream: Stream,
     pub index: u16,

@@ -8,12 +8,12 @@ use crate::{AccountId, SinkId, Timestamp};
 
 /// A destination of one account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Sink {
     pub id: SinkId,
     pub account: AccountId,
     pub description: String,
     pub config: SinkConfig,
-    #[serde(default)]
     pub delivery: DeliverySettings,
     pub created: Timestamp,
     pub updated: Timestamp,
@@ -104,6 +104,7 @@ pub enum WebhookMethod {
 
 /// CloudEvents as JSON over HTTP.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct WebhookConfig {
     /// As its owner wrote it, byte for byte.
     pub destination: String,
@@ -117,7 +118,6 @@ pub struct WebhookConfig {
     /// Standard Webhooks secret: `whsec_` and base64.
     pub signing_secret: Secret,
     /// Secret before the last rotation, for as long as it is valid.
-    #[serde(default)]
     pub previous_secret: Option<PreviousSecret>,
     /// Key of Twilio's signature; none leaves that header out.
     pub twilio_auth_token: Option<Secret>,
@@ -128,10 +128,8 @@ pub struct WebhookConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_auth_token: Option<NextAuthToken>,
     /// PEM of the authorities that sign the receiver's certificate, in place of the public ones.
-    #[serde(default)]
     pub ca_certificates: Option<String>,
     /// Shown to a receiver that asks for one.
-    #[serde(default)]
     pub client_certificate: Option<ClientCertificate>,
     /// Further headers of each request, by their names in lower case.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -140,6 +138,7 @@ pub struct WebhookConfig {
 
 /// A certificate by which a receiver knows the sink.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct ClientCertificate {
     /// PEM of the certificate, and of those between it and its authority.
     pub chain: String,
@@ -151,6 +150,7 @@ pub struct ClientCertificate {
 
 /// The auth token that takes over at the end of a rotation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct NextAuthToken {
     pub secret: Secret,
     /// First time at which requests are signed with it, and no longer with the one before.
@@ -159,6 +159,7 @@ pub struct NextAuthToken {
 
 /// A signing secret that was replaced: requests are signed with it too, so that receivers can change over.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct PreviousSecret {
     pub secret: Secret,
     /// First time at which requests are no longer signed with it.
@@ -167,6 +168,7 @@ pub struct PreviousSecret {
 
 /// CloudEvents as JSON records of an Amazon Kinesis data stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct KinesisConfig {
     /// `arn:aws:kinesis:REGION:ACCOUNT:stream/NAME`
     pub arn: String,
@@ -174,18 +176,12 @@ pub struct KinesisConfig {
     pub external_id: Option<String>,
     pub endpoint_override: Option<String>,
     /// Time for a whole request.
-    #[serde(default = "KinesisConfig::timeout_default_ms")]
     pub timeout_ms: u32,
-}
-
-impl KinesisConfig {
-    fn timeout_default_ms() -> u32 {
-        15_000
-    }
 }
 
 /// Track calls to a source of Twilio Segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct TwilioSegmentConfig {
     pub write_key: Secret,
     /// JSON pointer (RFC 6901) to the user's id in an event's data; none takes the event's subject.

@@ -8,6 +8,7 @@ use crate::{AccountId, Offset, SinkId, SubscriptionId, Timestamp};
 
 /// A choice of event types for one sink.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Subscription {
     pub id: SubscriptionId,
     pub account: AccountId,
@@ -34,6 +35,7 @@ pub struct Subscription {
 
 /// The sink of a subscription up to a repoint. Its events go to the next sink if it is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct EarlierSink {
     pub sink: SinkId,
     /// The revision of the repoint.
@@ -42,6 +44,7 @@ pub struct EarlierSink {
 
 /// One event type of a subscription, or a wildcard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct SubscribedType {
     /// A name; or `com.acme.*` for every type that begins so, and `*` for all, those included that are made later.
     pub event_type: String,

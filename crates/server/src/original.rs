@@ -198,7 +198,7 @@ mod tests {
     fn a_file_is_known_by_its_birth_and_without_one_by_its_number() {
         let facts = |number, born_ns| FileFacts { number, born_ns };
         let known = facts(7, Some(1_700_000_000_000_000_001));
-        assert_eq!(known.text(), "v1 7 1700000000000000001", "as earlier versions have written it");
+        assert_eq!(known.text(), "v1 7 1700000000000000001");
         for written in [known, facts(7, None)] {
             assert_eq!(FileFacts::parse(&written.text()), Some(written));
         }

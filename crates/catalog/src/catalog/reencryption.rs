@@ -30,9 +30,6 @@ pub(super) async fn reencrypt(host: &Host, log: &Log, keys: &EncryptionKeys) -> 
         tracing::info!("the catalog's files need no key but the first");
         return Ok(());
     }
-    // Older programs recycled the catalog's segments. Before the compaction, after which no start comes here again.
-    let store = host.store().clone();
-    host.environment().run_blocking(move || store.clear_pool()).await?;
     if let Some(compaction) = compaction {
         let Ok(text) = keys.decrypt(compaction.state()).map(Vec::from) else { return Ok(()) };
         // A program that stopped at a command of a newer one leaves a state that lacks that command.

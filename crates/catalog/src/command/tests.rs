@@ -16,7 +16,7 @@ fn delivery() -> DeliverySettings {
     }
 }
 
-fn golden() -> Command {
+fn create_sink() -> Command {
     let webhook = WebhookConfig {
         destination: "https://example.com/hook".to_owned(),
         method: WebhookMethod::Post,
@@ -46,32 +46,10 @@ fn golden() -> Command {
 }
 
 #[test]
-fn a_stored_command_stays_readable() {
-    let stored = include_str!("../../tests/golden/command-v6.json").trim_end();
-    assert_eq!(String::from_utf8(golden().encode()).unwrap(), stored);
-    assert_eq!(Command::decode(stored.as_bytes()), Ok(golden()));
-}
-
-#[test]
-fn a_sink_of_an_earlier_version_has_what_was_stored() {
-    let earlier = [
-        (include_str!("../../tests/golden/command-v3.json"), DeliverySettings::default()),
-        (include_str!("../../tests/golden/command-v4.json"), delivery()),
-        (include_str!("../../tests/golden/command-v5.json"), delivery()),
-    ];
-    for (stored, delivery) in earlier {
-        let Change::CreateSink { sink, .. } = Command::decode(stored.trim_end().as_bytes()).unwrap().change
-        else {
-            panic!("the command creates a sink")
-        };
-        assert_eq!((sink.description.as_str(), sink.delivery), ("orders", delivery));
-    }
-}
-
-#[test]
-fn a_stored_command_of_a_key_stays_readable() {
+fn commands_match_the_golden_file() {
     let id = |number| KeyId::from_bytes([number; 16]);
-    let account = AccountId::from_bytes([1; 16]);
+    let (account, subaccount) = (AccountId::from_bytes([1; 16]), AccountId::from_bytes([4; 16]));
+    let broker = BrokerId(57);
     let key = |role, expires| KeyRecord {
         id: id(2),
         description: "ci".to_owned(),
@@ -80,69 +58,12 @@ fn a_stored_command_of_a_key_stays_readable() {
         expires,
         signing_secret: None,
     };
-    let overlap_ends = Some(Timestamp(9));
-    let changes = [
-        Change::CreateKey { account, key: key(Role::Reader, Some(Timestamp(8))) },
-        Change::RotateKey { account, id: id(1), successor: key(Role::Operator, None), overlap_ends },
-        Change::RevokeKey { account, id: id(1) },
-    ];
-    let stored = include_str!("../../tests/golden/command-v6-keys.json").lines();
-    for (change, stored) in changes.into_iter().zip(stored) {
-        let command = Command::new(Timestamp(7), change);
-        assert_eq!(String::from_utf8(command.encode()).unwrap(), stored);
-        assert_eq!(Command::decode(stored.as_bytes()), Ok(command));
-    }
-}
-
-#[test]
-fn a_stored_command_of_an_operator_stays_readable() {
-    let (account, broker) = (AccountId::from_bytes([1; 16]), BrokerId(57));
-    let limits = OwnLimits { sinks_max: Some(500), ..OwnLimits::default() };
-    let changes = [
-        ClusterChange::OwnLimits { account, limits },
-        ClusterChange::Drain { broker },
-        ClusterChange::Undrain { broker },
-        ClusterChange::PreferLeader { partition: PartitionId::events(3), broker },
-    ];
-    let stored = include_str!("../../tests/golden/command-v7.json").lines();
-    assert_eq!(stored.clone().count(), changes.len());
-    for (change, stored) in changes.into_iter().zip(stored) {
-        let command = Command::new(Timestamp(7), Change::Cluster(change));
-        assert_eq!(String::from_utf8(command.encode()).unwrap(), stored);
-        assert_eq!(Command::decode(stored.as_bytes()), Ok(command));
-    }
-}
-
-#[test]
-fn a_stored_command_of_a_subaccount_or_a_signing_key_stays_readable() {
-    let (parent, id) = (AccountId::from_bytes([1; 16]), AccountId::from_bytes([4; 16]));
-    let account = NewAccount { id, name: "eu".to_owned(), partitions: 12, parent: Some(parent) };
-    let key = KeyRecord {
-        id: KeyId::from_bytes([2; 16]),
+    let signing_key = KeyRecord {
         description: String::new(),
-        secret_hash: [3; 32],
-        role: Role::Admin,
-        expires: None,
         signing_secret: Some(Secret::new("text".to_owned())),
+        ..key(Role::Admin, None)
     };
-    let changes = [
-        Change::CreateAccount(account),
-        Change::CreateKey { account: id, key },
-        Change::DeleteAccount { account: id },
-    ];
-    let stored = include_str!("../../tests/golden/command-v8.json").lines();
-    assert_eq!(stored.clone().count(), changes.len());
-    for (change, stored) in changes.into_iter().zip(stored) {
-        let command = Command::new(Timestamp(7), change);
-        assert_eq!(String::from_utf8(command.encode()).unwrap(), stored);
-        assert_eq!(Command::decode(stored.as_bytes()), Ok(command));
-    }
-}
-
-#[test]
-fn a_stored_command_of_retained_bytes_or_a_draining_repoint_stays_readable() {
-    let (account, id) = (AccountId::from_bytes([1; 16]), SubscriptionId::from_bytes([4; 16]));
-    let limits = OwnLimits { retained_bytes_max: Some(5), subaccounts_max: Some(6), ..OwnLimits::default() };
+    let limits = OwnLimits { sinks_max: Some(500), ..OwnLimits::default() };
     let spec = NewSubscription {
         description: String::new(),
         sink: SinkId::from_bytes([2; 16]),
@@ -150,36 +71,54 @@ fn a_stored_command_of_retained_bytes_or_a_draining_repoint_stays_readable() {
         includes_subaccounts: false,
         drains_old_sink: true,
     };
+    let (subscription, overlap_ends) = (SubscriptionId::from_bytes([4; 16]), Some(Timestamp(9)));
     let changes = [
+        Change::CreateKey { account, key: key(Role::Reader, Some(Timestamp(8))) },
+        Change::RotateKey { account, id: id(1), successor: key(Role::Operator, None), overlap_ends },
+        Change::RevokeKey { account, id: id(1) },
         Change::Cluster(ClusterChange::OwnLimits { account, limits }),
-        Change::UpdateSubscription { account, id, spec, expected_revision: None },
+        Change::Cluster(ClusterChange::Drain { broker }),
+        Change::Cluster(ClusterChange::Undrain { broker }),
+        Change::Cluster(ClusterChange::PreferLeader { partition: PartitionId::events(3), broker }),
+        Change::CreateAccount(NewAccount {
+            id: subaccount,
+            name: "eu".to_owned(),
+            partitions: 12,
+            parent: Some(account),
+        }),
+        Change::CreateKey { account: subaccount, key: signing_key },
+        Change::DeleteAccount { account: subaccount },
+        Change::UpdateSubscription { account, id: subscription, spec, expected_revision: None },
     ];
-    let stored = include_str!("../../tests/golden/command-v9.json").lines();
-    assert_eq!(
-        Vec::from_iter(stored.map(|line| Command::decode(line.as_bytes()))),
-        changes.map(|change| Ok(Command::new(Timestamp(7), change)))
-    );
+    let mut commands = vec![create_sink()];
+    commands.extend(changes.map(|change| Command::new(Timestamp(7), change)));
+    let golden = include_str!("../../tests/golden/commands.jsonl").lines();
+    assert_eq!(golden.clone().count(), commands.len());
+    for (command, stored) in commands.into_iter().zip(golden) {
+        assert_eq!(String::from_utf8(command.encode()).unwrap(), stored);
+        assert_eq!(Command::decode(stored.as_bytes()), Ok(command));
+    }
 }
 
 #[test]
-fn a_key_from_before_roles_is_an_admin_and_keeps_its_secret() {
-    let id = KeyId::from_bytes([2; 16]);
-    let (key, digest) = (id.to_string(), "03".repeat(32));
-    let account = AccountId::from_bytes([1; 16]);
-    let stored = format!(
-        r#"{{"v":5,"time":7,"change":{{"create_key":{{"account":"{account}","key":{{"id":"{key}","description":"","secret_hash":"{digest}"}}}}}}}}"#
-    );
-    let Change::CreateKey { key, .. } = Command::decode(stored.as_bytes()).unwrap().change else {
-        panic!("the command creates a key")
-    };
-    assert_eq!((key.role, key.expires, key.secret_hash), (Role::Admin, None, keyed_hash(id, &[3; 32])));
+fn unknown_fields_are_rejected_in_every_golden_object() {
+    for stored in include_str!("../../tests/golden/commands.jsonl").lines() {
+        for (at, _) in stored.match_indices('}') {
+            let extended = format!(r#"{},"unknown":1{}"#, &stored[..at], &stored[at..]);
+            let decoded = Command::decode(extended.as_bytes());
+            assert!(matches!(decoded, Err(CommandError::Malformed(_))), "accepted {extended}");
+        }
+    }
 }
 
 #[test]
-fn an_older_command_is_refused_by_its_version_alone() {
-    for version in [0, 1, 2] {
-        let stored = format!(r#"{{"v":{version},"time":7,"change":{{}}}}"#);
-        assert_eq!(Command::decode(stored.as_bytes()), Err(CommandError::Older { version }));
+fn unknown_fields_are_rejected_in_kinesis_and_segment_configs() {
+    for config in [r#""kinesis":{"arn":"a""#, r#""segment":{"write_key":"k""#] {
+        let parse =
+            |extra| serde_json::from_str::<SinkConfig>(&format!(r#"{{{config},"timeout_ms":1{extra}}}}}"#));
+        parse("").unwrap();
+        let error = parse(r#","colour":"red""#).unwrap_err().to_string();
+        assert!(error.contains("unknown field `colour`"), "{error}");
     }
 }
 
@@ -190,13 +129,11 @@ fn a_newer_command_is_refused_by_its_version_alone() {
 }
 
 #[test]
-fn an_unknown_field_or_change_is_refused() {
-    let base = String::from_utf8(golden().encode()).unwrap();
+fn malformed_commands_and_unknown_changes_are_rejected() {
+    let base = String::from_utf8(create_sink().encode()).unwrap();
     let stored = [
         String::new(),
         "{}".to_owned(),
-        base.replace(r#""id":"#, r#""colour":"red","id":"#),
-        base.replace(r#""v":6"#, r#""v":6,"urgent":true"#),
         base.replace("create_sink", "create_sieve"),
         base[..base.len() - 1].to_owned(),
     ];
@@ -208,20 +145,7 @@ fn an_unknown_field_or_change_is_refused() {
 
 #[test]
 fn secrets_are_not_printed() {
-    let printed = format!("{:?}", golden());
+    let printed = format!("{:?}", create_sink());
     assert!(printed.contains("example.com"), "{printed}");
     assert!(!printed.contains("whsec_AAAA") && !printed.contains("PEM of a key"), "{printed}");
-}
-
-#[test]
-fn a_command_of_version_9_waits_until_every_member_reads_it() {
-    let broker =
-        |id| crate::Broker { id, incarnation: [1; 16], address: String::new(), registered: Timestamp(0) };
-    let brokers = [1, 2, 3].map(BrokerId).map(|id| (id, broker(id))).into();
-    let cluster = ClusterView { format_version: 2, brokers, ..ClusterView::default() };
-    let command = |limits| Command::new(Timestamp(0), Change::SetLimits(limits));
-    command(AccountLimits::default()).check_readable_in(&cluster).unwrap();
-    let newer = command(AccountLimits { retained_bytes_max: 1 << 30, ..AccountLimits::default() });
-    assert!(newer.check_readable_in(&cluster).unwrap_err().to_string().contains("cluster upgrade"));
-    newer.check_readable_in(&ClusterView { format_version: 3, ..cluster }).unwrap();
 }

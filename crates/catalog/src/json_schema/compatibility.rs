@@ -46,12 +46,6 @@ pub enum RefusingVersion {
 }
 
 impl Compatibility {
-    /// True of what every schema had before there was a choice: it is left out of what is stored.
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde gives a reference")]
-    pub(crate) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// The refusal of a version that could not be compared.
     #[must_use]
     pub fn undecided(self) -> IncompatibleVersions {

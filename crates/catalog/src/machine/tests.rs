@@ -52,7 +52,7 @@ fn a_checkpoint_replaces_only_an_older_state() {
         }
     }
     let (mut machine, _shown) = begin(&history[0]);
-    assert!(machine.restore(b"{").is_err() && machine.restore(br#"{"v":6}"#).is_err());
+    assert!(machine.restore(b"{").is_err() && machine.restore(br#"{"v":1}"#).is_err());
     assert_eq!(machine.state, history[0]);
 }
 
@@ -61,7 +61,7 @@ fn entries_that_this_program_does_not_know_are_errors_and_change_nothing() {
     let before = history()[3].clone();
     let index = before.applied_index() + 1;
     for (kind, stored, expected) in [
-        (COMMAND, br#"{"v":10}"#.as_slice(), "the command is of version 10"),
+        (COMMAND, br#"{"v":10}"#.as_slice(), "the command requires format version 10"),
         (9, b"{}", "the command is of the unknown kind 9"),
     ] {
         let (mut machine, _shown) = begin(&before);
@@ -71,7 +71,7 @@ fn entries_that_this_program_does_not_know_are_errors_and_change_nothing() {
         assert_eq!(machine.state, before);
     }
     let (mut machine, _shown) = begin(&before);
-    let refused = machine.apply(&frame(index, COMMAND, br#"{"v":6"#), ApplyMode::Live);
+    let refused = machine.apply(&frame(index, COMMAND, br#"{"v":1"#), ApplyMode::Live);
     assert!(matches!(refused, Err(MachineError::Invalid { .. })), "a malformed command is applied");
     assert_eq!(machine.state, before);
 }
@@ -148,7 +148,7 @@ async fn recovery_applies_commands_after_the_checkpoint_and_stops_at_a_newer_one
             panic!("{refused}");
         };
         assert_eq!(index, last + 3);
-        assert!(detail.contains("is of version 10"), "{detail}");
+        assert!(detail.contains("requires format version 10"), "{detail}");
         assert_eq!(machine.state, *history.last().unwrap());
     }
     store.close();

@@ -69,10 +69,8 @@ fn check(draft: &Draft<'_>, new: &NewAccount) -> Result<(), ChangeError> {
     if new.partitions == 0 {
         return Err(ChangeError::invalid("account", "needs a stream with at least one partition"));
     }
-    // Older programs know neither rule, and every replica must come to the same state.
-    let knows_families = draft.view.cluster.format_version >= 3;
-    let is_sibling = |view: &Arc<AccountView>| !knows_families || view.account.parent == new.parent;
-    if let Some(parent) = new.parent.filter(|_| knows_families) {
+    let is_sibling = |view: &Arc<AccountView>| view.account.parent == new.parent;
+    if let Some(parent) = new.parent {
         let siblings = draft.view.accounts.values().filter(|view| is_sibling(view));
         check_limit(KIND, siblings.count(), draft.view.limits_of(parent).subaccounts_max)?;
     }

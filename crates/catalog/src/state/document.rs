@@ -7,22 +7,14 @@ use fanfare_model::{AccountId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::{AccountView, ClusterView, View, api_key::keyed_hash};
+use crate::{AccountView, ClusterView, View};
 
-const VERSION: u32 = 6;
-/// The oldest version that this program reads. Version 3 added the delivery settings of sinks, version 4 request ids
-/// and the secret before a rotation, version 5 certificates of sinks, and the roles and ends of keys, version 6
-/// subaccounts, and keys that sign webhooks.
-const OLDEST: u32 = 2;
-/// Earlier states hold the bare hashes of keys' secrets.
-const KEYED_HASHES_SINCE: u32 = 5;
+const VERSION: u32 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DocumentError {
     #[error("the catalog's state was written by a newer program")]
     Newer,
-    #[error("the catalog's state was written by an older program")]
-    Older,
     #[error("the catalog's state is malformed")]
     Malformed,
 }
@@ -104,25 +96,17 @@ impl State {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DocumentError> {
         let header: Header = serde_json::from_slice(bytes).map_err(|_| DocumentError::Malformed)?;
         match header.v {
-            OLDEST..=VERSION => {}
-            0..OLDEST => return Err(DocumentError::Older),
+            VERSION => {}
+            0 => return Err(DocumentError::Malformed),
             _ => return Err(DocumentError::Newer),
         }
-        let mut read: Read = serde_json::from_slice(bytes).map_err(|_| DocumentError::Malformed)?;
+        let read: Read = serde_json::from_slice(bytes).map_err(|_| DocumentError::Malformed)?;
         if !read.cluster.is_readable() {
             return Err(DocumentError::Newer);
         }
         // A change goes to the account that an object names: one of another account would be changed there.
         if !read.accounts.iter().all(|(id, view)| view.is_of(*id)) {
             return Err(DocumentError::Malformed);
-        }
-        if header.v < KEYED_HASHES_SINCE {
-            for view in read.accounts.values_mut() {
-                for key in Arc::make_mut(view).keys.values_mut() {
-                    let key = Arc::make_mut(key);
-                    key.secret_hash = keyed_hash(key.id, &key.secret_hash);
-                }
-            }
         }
         Ok(Self::assemble(read.header, read.cluster, read.accounts))
     }

@@ -214,34 +214,20 @@ fn update_subscription(spec: NewSubscription, expected_revision: Option<u64>) ->
 }
 
 #[test]
-fn a_stored_state_stays_readable() {
-    let furnished = Replica::furnished().state;
+fn state_matches_the_golden_file() {
     let mut replica = Replica::furnished();
     replica.request("deploy-1", [3; 32], event_type("order.lost", None)).unwrap();
-    let before_keys = replica.state.clone();
     replica.apply(Change::CreateKey { account: ACCOUNT, key: key_record(1) }).unwrap();
-    let state = replica.state;
-    let stored = include_str!("../../tests/golden/state-v6.json").trim_end();
-    assert_eq!(String::from_utf8(state.encode()).unwrap(), stored);
-    assert_eq!(State::decode(stored.as_bytes()), Ok(state.clone()));
-    let earlier = include_str!("../../tests/golden/state-v5.json");
-    assert_eq!(State::decode(earlier.as_bytes()), Ok(state));
-    let earlier = include_str!("../../tests/golden/state-v4.json");
-    assert_eq!(State::decode(earlier.as_bytes()), Ok(before_keys));
-    // Sinks had no delivery settings and no certificates, and requests no ids.
-    let earlier =
-        [include_str!("../../tests/golden/state-v2.json"), include_str!("../../tests/golden/state-v3.json")];
-    for stored in earlier {
-        assert_eq!(State::decode(stored.as_bytes()), Ok(furnished.clone()));
-    }
+    let stored = include_str!("../../tests/golden/state.json").trim_end();
+    assert_eq!(String::from_utf8(replica.state.encode()).unwrap(), stored);
+    assert_eq!(State::decode(stored.as_bytes()), Ok(replica.state));
 }
 
 #[test]
 fn a_state_of_another_version_is_refused() {
     let stored = String::from_utf8(Replica::furnished().state.encode()).unwrap();
-    let newer = r#"{"v":7,"anything":[]}"#;
+    let newer = r#"{"v":2,"anything":[]}"#;
     assert_eq!(State::decode(newer.as_bytes()), Err(DocumentError::Newer));
-    assert_eq!(State::decode(br#"{"v":1,"accounts":{}}"#), Err(DocumentError::Older));
     for broken in ["", "{}", &stored[..stored.len() - 1], &stored.replace("revision", "version")] {
         assert_eq!(State::decode(broken.as_bytes()), Err(DocumentError::Malformed), "{broken}");
     }

@@ -13,8 +13,6 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// Name of the context that a file without names holds.
-const UNNAMED: &str = "default";
 const NAME_BYTES_MAX: usize = 64;
 
 /// Every context of a user.
@@ -117,11 +115,6 @@ pub(crate) fn read(path: &Path) -> Result<Contexts, ContextError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Contexts::default()),
         Err(source) => return Err(ContextError::Read { path: path.to_owned(), source }),
     };
-    // An older program saved one context, without a name.
-    if let Ok(unnamed) = toml::from_str::<Context>(&text) {
-        let contexts = BTreeMap::from([(UNNAMED.to_owned(), unnamed)]);
-        return Ok(Contexts { current: Some(UNNAMED.to_owned()), contexts });
-    }
     toml::from_str(&text)
         .map_err(|source| ContextError::Parse { path: path.to_owned(), source: Box::new(source) })
 }

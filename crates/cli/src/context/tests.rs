@@ -90,7 +90,9 @@ fn context_of_a_flag_comes_before_the_environment() {
 fn authorities_of_a_context_are_for_its_node_and_give_way_to_named_ones() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("context.toml");
-    fs::write(&path, "addr = \"https://prod:1\"\nkey = \"k\"\nca = \"/file.pem\"\n").unwrap();
+    let text =
+        "current = \"prod\"\n[contexts.prod]\naddr = \"https://prod:1\"\nkey = \"k\"\nca = \"/file.pem\"\n";
+    fs::write(&path, text).unwrap();
     let file = ("FANFARE_CONTEXT_FILE", path.to_str().unwrap());
     let (saved, flag) = (NamedConnection::default(), Some(Path::new("/flag.pem")));
     let elsewhere = NamedConnection { addr: Some("https://else:1"), ..saved };
@@ -145,15 +147,6 @@ fn many_commands_at_once_lose_no_context() {
         }
     });
     assert_eq!(read(path).unwrap().contexts.len(), 80);
-}
-
-#[test]
-fn context_without_a_name_is_kept_under_one() {
-    let home = tempfile::tempdir().unwrap();
-    let path = home.path().join("context.toml");
-    fs::write(&path, "addr = \"http://prod:1\"\nkey = \"PROD\"\n").unwrap();
-    assert_eq!(save(&path, "dev", "http://dev:1", "k").unwrap(), "default");
-    assert_eq!(read(&path).unwrap().named("default").unwrap().key.as_deref(), Some("PROD"));
 }
 
 #[test]

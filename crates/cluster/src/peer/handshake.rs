@@ -17,7 +17,7 @@ use crate::{
 /// Sent first, so that anything else that connects is told apart.
 const MAGIC: [u8; 8] = *b"\x89fanfare";
 /// Format of the handshake and of all that follows on the connection.
-const VERSION: u16 = 1;
+const VERSION: u16 = 2;
 const GREETING_BYTES: usize = 8 + 2 + 1;
 const HELLO_BYTES: usize = IDENTITY_BYTES + 8 + 8;
 const IDENTITY_BYTES: usize = 16 + 8 + 16;

@@ -1,7 +1,7 @@
 //! The persisted form of a filter: the spec of an attachment, whose bytes the partition keeps and never reads.
 //!
 //! ```text
-//! version u16 = 2, or 3 and the revision of a repoint u64
+//! version u16 = 3 | revision of a repoint u64, or 0
 //! | count u32, per event type, strictly ascending: name, pinned u8 (0, or 1 and schema version u32)
 //! | count u32, per prefix, strictly ascending: prefix, which ends with '.' or is empty
 //! | expression u8 = 0, none
@@ -17,7 +17,6 @@ use fanfare_codec::{Malformed, Reader, Writer};
 use fanfare_model::Subscription;
 
 const VERSION: u16 = 3;
-const VERSION_WITHOUT_REPOINT: u16 = 2;
 const NO_EXPRESSION: u8 = 0;
 
 /// The event types of a filter, each with its pinned schema version, and prefixes of event types.
@@ -32,7 +31,7 @@ pub(crate) struct FilterRecord {
 /// The reason that bytes are no filter that this program can apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FilterRecordError {
-    #[error("the filter has version {0}, this program reads {VERSION_WITHOUT_REPOINT} to {VERSION}")]
+    #[error("the filter has version {0}, but this binary supports only version {VERSION}")]
     Version(u16),
     /// Ignoring the expression would deliver events that the subscription excludes.
     #[error("the filter has an expression, which this program cannot apply")]
@@ -66,11 +65,7 @@ impl FilterRecord {
     /// Equal filters have equal bytes.
     pub(crate) fn encode(&self) -> Arc<[u8]> {
         let mut writer = Writer::new();
-        match self.repoint {
-            0 => writer.u16(VERSION_WITHOUT_REPOINT),
-            repoint => writer.u16(VERSION).u64(repoint),
-        };
-        writer.count(self.types.len());
+        writer.u16(VERSION).u64(self.repoint).count(self.types.len());
         for (name, version) in &self.types {
             writer.text(name).bool(version.is_some());
             if let Some(version) = version {
@@ -89,12 +84,11 @@ impl FilterRecord {
     /// If the bytes are malformed, of another version, or carry an expression.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FilterRecordError> {
         let mut reader = Reader::new(bytes, "filter");
-        let repoint = match reader.u16()? {
-            VERSION_WITHOUT_REPOINT => 0,
-            VERSION => reader.u64()?,
+        match reader.u16()? {
+            VERSION => {}
             version => return Err(FilterRecordError::Version(version)),
-        };
-        let mut record = Self { repoint, ..Self::default() };
+        }
+        let mut record = Self { repoint: reader.u64()?, ..Self::default() };
         for _ in 0..reader.count(TYPE_BYTES_MIN)? {
             let name = reader.text()?;
             let version = if reader.bool()? { Some(reader.u32()?) } else { None };
@@ -150,15 +144,12 @@ mod tests {
     #[test]
     fn stored_form_is_the_golden_one() {
         let record = record(&[("order", None), ("refund", Some(0x12))], &["", "com.acme."]);
-        let golden = b"\x02\x00\
+        let record = FilterRecord { repoint: 7, ..record };
+        let golden = b"\x03\x00\x07\x00\x00\x00\x00\x00\x00\x00\
             \x02\x00\x00\x00\x05\x00\x00\x00order\x00\x06\x00\x00\x00refund\x01\x12\x00\x00\x00\
             \x02\x00\x00\x00\x00\x00\x00\x00\x09\x00\x00\x00com.acme.\x00";
         assert_eq!(*record.encode(), *golden);
-        assert_eq!(FilterRecord::decode(golden), Ok(record.clone()));
-        let (record, golden) =
-            (FilterRecord { repoint: 7, ..record }, [b"\x03\0\x07\0\0\0\0\0\0\0", &golden[2..]].concat());
-        assert_eq!(*record.encode(), *golden);
-        assert_eq!(FilterRecord::decode(&golden), Ok(record));
+        assert_eq!(FilterRecord::decode(golden), Ok(record));
     }
 
     #[test]
@@ -182,7 +173,7 @@ mod tests {
         let mut bytes = record(&[("a", None)], &[]).encode().to_vec();
         *bytes.last_mut().unwrap() = 1;
         assert_eq!(FilterRecord::decode(&bytes), Err(FilterRecordError::Expression));
-        assert_eq!(FilterRecord::decode(&[1, 0]), Err(FilterRecordError::Version(1)));
+        assert_eq!(FilterRecord::decode(&[2, 0]), Err(FilterRecordError::Version(2)));
         assert_eq!(FilterRecord::decode(&[4, 0]), Err(FilterRecordError::Version(4)));
     }
 

@@ -121,13 +121,6 @@ impl Pool {
         self.spares.lock().excluded.insert(dir.to_owned());
     }
 
-    /// Removes every spare file. Durable at return.
-    pub(crate) fn clear(&self, fs: &dyn FileSystem) -> io::Result<()> {
-        let files = std::mem::take(&mut self.spares.lock().files);
-        files.iter().try_for_each(|spare| fs.remove(&spare.path))?;
-        fs.sync_dir(&self.dir)
-    }
-
     /// Writes one more spare file; false if the pool is full or closed, or `has_room` denies that so many more bytes may
     /// be written. An unfinished file is removed.
     pub(crate) fn fill_one(&self, fs: &dyn FileSystem, has_room: &dyn Fn(u64) -> bool) -> io::Result<bool> {
@@ -298,9 +291,10 @@ mod tests {
     }
 
     #[test]
-    fn neither_a_cleared_pool_nor_an_excluded_log_leaves_a_file() {
+    fn segments_of_an_excluded_log_are_deleted_instead_of_recycled() {
         let (fs, pool) = filled();
-        pool.clear(&fs).expect("clear");
+        // Empty the pool, so that it has capacity for the segment.
+        fs.remove(&pool.take(SEGMENT_BYTES).expect("a spare file").path).expect("remove");
         let (dir, path) = (Path::new("/secrets"), PathBuf::from("/secrets/1.seg"));
         fs.create_dir(dir).expect("create directory");
         let file = write_zeros(&fs, &path, SEGMENT_BYTES, &|_| true).expect("write").expect("room");

@@ -16,8 +16,9 @@ use crate::{
 };
 
 const IDENTITY_NAME: &str = "identity";
-/// Stands for the formats of the whole directory: a change of any of them makes another version.
-const IDENTITY_VERSION: u32 = 2;
+/// The format version of the whole data directory, including the records that other crates store in it. Raise it
+/// whenever existing directories become unreadable, so that they are rejected at startup.
+const IDENTITY_VERSION: u32 = 3;
 
 /// Drawn when the directory is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,11 +74,9 @@ pub(super) fn open_or_create(
 ) -> Result<(Identity, Journal), OpenError> {
     let path = dir.join(IDENTITY_NAME);
     if let Some((version, content)) = sealed_file::load(&**fs, &path)? {
-        if version > IDENTITY_VERSION {
-            return Err(OpenError::Newer { path: path.display().to_string(), version });
-        }
-        if version < IDENTITY_VERSION {
-            return Err(OpenError::Older { path: dir.display().to_string(), version });
+        if version != IDENTITY_VERSION {
+            let path = dir.display().to_string();
+            return Err(OpenError::UnsupportedFormat { path, found: version, supported: IDENTITY_VERSION });
         }
         let identity =
             Identity::decode(&content).map_err(|_| OpenError::corrupt(&path, 0, "identity is malformed"))?;

@@ -63,12 +63,12 @@ fn the_same_holds_on_the_real_disk() {
 }
 
 #[test]
-fn a_directory_of_another_version_is_refused_by_its_name() {
+fn a_directory_in_another_format_is_rejected_without_modification() {
     let fs = MemoryFileSystem::default();
     open(&fs).expect("open").0.close();
     let path = Path::new("/data/identity");
     let content = fs.content(path).expect("identity");
-    for version in [1_u32, 3] {
+    for version in [1_u32, 2, 4] {
         let other = fs.after(fs.operations());
         // Behind the magic and the format of the file stands the version, and its checksum behind the length.
         let mut sealed = content.clone();
@@ -76,13 +76,19 @@ fn a_directory_of_another_version_is_refused_by_its_name() {
         let checksum = crc32fast::hash(&[&sealed[..24], &sealed[28..]].concat());
         sealed[24..28].copy_from_slice(&checksum.to_le_bytes());
         other.create(path).expect("create").write_all_at(&sealed, 0).expect("write");
-        let error = open(&other).map(|_| ()).expect_err("another version");
-        let is_named = match &error {
-            OpenError::Older { path, version: 1 } => version == 1 && path == "/data",
-            OpenError::Newer { path, version: 3 } => version == 3 && path == "/data/identity",
-            _ => false,
+        // A successful startup would delete this leftover temporary file.
+        other.create(Path::new("/data/files/checkpoint.0.new")).expect("create");
+        let contents = || {
+            Vec::from_iter(other.paths().into_iter().map(|path| (other.content(&path).expect("read"), path)))
         };
-        assert!(is_named, "{error}");
+        let before = contents();
+        let error = open(&other).map(|_| ()).expect_err("another version");
+        let expected = format!(
+            "data directory /data has format version {version}, but this binary supports only version 3. Run the \
+             Fanfare version that wrote the directory, or use a new, empty data directory. No data was modified"
+        );
+        assert_eq!(error.to_string(), expected);
+        assert_eq!(contents(), before);
     }
 }
 

@@ -12,7 +12,6 @@
 //! count u32, per range of withdrawn dead letters, ascending: start u64, end u64
 //! count u32, per subscription, ascending: subscription 16, redriven u64, purged u64
 //! ```
-//! Version 4, which is read too, has neither account nor time of what was detached, and in order of time.
 //! Counters and records are encoded as in [`crate::command`]. State derived from the log is not part of it, except the
 //! last time, which may stem from an entry that is no longer kept.
 
@@ -32,10 +31,8 @@ use crate::{
 };
 
 const VERSION: u16 = 5;
-/// Oldest version that is read.
-const VERSION_MIN: u16 = 4;
 /// An idle subscription with one event type.
-const LEDGER_BYTES_USUAL: usize = 144;
+const LEDGER_BYTES_USUAL: usize = 152;
 
 impl PartitionState {
     pub(crate) fn checkpoint(&self) -> Vec<u8> {
@@ -66,7 +63,7 @@ impl PartitionState {
     pub(crate) fn restored(bytes: &[u8], stream: Stream) -> Result<Self, CodecError> {
         let mut fields = Reader::new(bytes, "checkpoint");
         let version = fields.u16()?;
-        if !(VERSION_MIN..=VERSION).contains(&version) {
+        if version != VERSION {
             return Err(CodecError::Version { what: "checkpoint", version, known: VERSION });
         }
         if fields.u8()? != stream.number() {
@@ -98,11 +95,7 @@ impl PartitionState {
             }
             state.ledgers.insert(subscription, Box::new(ledger));
         }
-        if version == VERSION_MIN {
-            DetachedSubscriptions::skip_unowned(&mut fields)?;
-        } else {
-            state.detached = DetachedSubscriptions::decode(&mut fields)?;
-        }
+        state.detached = DetachedSubscriptions::decode(&mut fields)?;
         state.retained = RetainedBytes::decode(&mut fields, stream)?;
         state.redrives = Redrives::decode(&mut fields)?;
         fields.finish()?;

@@ -130,15 +130,6 @@ impl DetachedSubscriptions {
         }
         Ok(decoded)
     }
-
-    /// Passes over the form of version 4, which did not name the account. Nobody could read those counters.
-    pub(super) fn skip_unowned(fields: &mut Reader<'_>) -> Result<(), CodecError> {
-        for _ in 0..fields.count(36)? {
-            let (_subscription, _epoch) = (fields.array::<16>()?, fields.u64()?);
-            decode_counters(fields)?;
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]

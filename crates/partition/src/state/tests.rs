@@ -502,17 +502,3 @@ fn checkpoint_equals_the_golden_file_and_damage_never_panics() {
         }
     }
 }
-
-#[test]
-fn checkpoint_of_version_4_is_read_without_the_counters_of_detached_subscriptions() {
-    let bytes = |hex: &str| {
-        let digits: Vec<u8> = hex.bytes().filter(u8::is_ascii_hexdigit).collect();
-        let pairs = digits.chunks(2).map(|pair| std::str::from_utf8(pair).unwrap());
-        pairs.map(|pair| u8::from_str_radix(pair, 16).unwrap()).collect::<Vec<_>>()
-    };
-    let old = PartitionState::restored(&bytes(include_str!("checkpoint_4.hex")), Stream::Events).unwrap();
-    let mut new = PartitionState::restored(&bytes(include_str!("checkpoint.hex")), Stream::Events).unwrap();
-    assert_eq!(new.detached(account(1)), [subscription(3)]);
-    new.detached = DetachedSubscriptions::default();
-    assert_eq!(old.checkpoint(), new.checkpoint());
-}

@@ -217,7 +217,7 @@ async fn a_command_of_a_newer_program_stops_the_catalog_and_is_never_skipped() {
     let tenant = node.tenant().await;
     let (hash, group) = (node.catalog.state().hash(), &node.catalog.shared.changes.group);
     let Role::Leader { term } = *group.role().borrow() else { panic!("it leads") };
-    let payload = Payload::new(vec![br#"{"v":3,"change":"unheard of"}"#.to_vec().into()]);
+    let payload = Payload::new(vec![br#"{"v":1,"change":"unheard of"}"#.to_vec().into()]);
     let newer = Proposal { kind: COMMAND, count: 0, time_ms: 0, payload };
     let pending = group.propose(term, newer).await.unwrap();
     assert!(timeout(DEADLINE, pending.applied()).await.expect("in time").is_err());
@@ -232,4 +232,25 @@ async fn a_command_of_a_newer_program_stops_the_catalog_and_is_never_skipped() {
         assert!(opened.expect("in time").is_err(), "it opened past the command");
         store.close();
     }
+}
+
+#[tokio::test]
+async fn a_change_above_the_cluster_version_is_rejected_until_the_upgrade() {
+    let node = Node::new().await;
+    let applied = node.catalog.state().applied_index();
+    let error = node.catalog.change(Change::Future).await.unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "request: requires cluster format version 2, but the cluster is at version 1. Upgrade every node, then run \
+         `fanfare cluster upgrade`"
+    );
+    assert_eq!(node.catalog.state().applied_index(), applied, "the command must not reach the log");
+
+    node.catalog
+        .change_cluster(ClusterChange::Upgrade { format_version: crate::FORMAT_VERSION })
+        .await
+        .unwrap();
+    node.catalog.change(Change::Future).await.unwrap();
+    assert_eq!(node.catalog.state().applied_index(), applied + 2);
+    node.stop().await;
 }

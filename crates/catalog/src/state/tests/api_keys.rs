@@ -130,20 +130,6 @@ fn a_repeated_request_answers_the_key_or_account_that_the_first_one_made() {
     assert_eq!(State::decode(&replica.state.encode()).unwrap(), replica.state);
 }
 
-#[test]
-fn the_keys_of_a_state_from_before_roles_stay_valid() {
-    let stored = include_str!("../../../tests/golden/state-v4.json");
-    let digest = "03".repeat(32);
-    let (key, account) = (id(1), ACCOUNT);
-    let keys = format!(
-        r#""keys":{{"{key}":{{"id":"{key}","account":"{account}","description":"","secret_hash":"{digest}","created":5}}}}"#
-    );
-    let state = State::decode(stored.replace(r#""keys":{}"#, &keys).as_bytes()).unwrap();
-    let key = state.view.key(id(1)).unwrap();
-    assert_eq!((key.role, key.is_live(Timestamp(u64::MAX))), (Role::Admin, true));
-    assert_eq!(key.secret_hash, crate::api_key::keyed_hash(id(1), &[3; 32]));
-}
-
 /// The webhook's keys of Twilio's signature: the one of now, and the next one with its time.
 fn tokens(replica: &Replica) -> (Option<String>, Option<(String, u64)>) {
     let SinkConfig::Webhook(webhook) = &replica.account().sinks[&SINK].config else { panic!("a webhook") };

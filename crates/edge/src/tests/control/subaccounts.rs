@@ -94,7 +94,7 @@ async fn subaccounts_are_limited_inherit_rates_and_have_names_within_their_famil
     let limits =
         OwnLimits { subaccounts_max: Some(1), events_per_second_max: Some(5), ..OwnLimits::default() };
     node.catalog
-        .change_cluster(ClusterChange::OwnLimits { account: acme.tenant.account(), limits })
+        .change_cluster(fanfare_catalog::ClusterChange::OwnLimits { account: acme.tenant.account(), limits })
         .await
         .unwrap();
     let create =
