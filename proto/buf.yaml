@@ -4,5 +4,3 @@ modules:
 lint:
   use: [STANDARD, COMMENTS]
   ignore: [io, google]
-breaking:
-  use: [FILE]

@@ -48,12 +48,13 @@ struct Addresses {
     admin: String,
 }
 
-/// The program under test.
+/// Returns the path of the binary under test: `FANFARE_BINARY`, or the one that Cargo built for the server's tests.
 ///
 /// # Errors
-/// If `FANFARE_BINARY` does not name it.
+/// If neither is available.
 pub fn program() -> anyhow::Result<PathBuf> {
     let path = env::var("FANFARE_BINARY")
+        .or_else(|_| env::var("CARGO_BIN_EXE_fanfare"))
         .context("set FANFARE_BINARY to the program under test, such as target/release/fanfare")?;
     anyhow::ensure!(Path::new(&path).exists(), "FANFARE_BINARY={path} does not exist: build it first");
     Ok(std::path::absolute(path)?)
