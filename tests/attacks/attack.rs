@@ -323,9 +323,9 @@ impl Attacker {
     /// A schema of its own, a type with it, and an event; each may be refused.
     async fn validate(&self, client: &Client, number: usize) -> anyhow::Result<()> {
         let library = client.library();
-        let schema = Schema { id: format!("Attack.N{number}"), ..Schema::default() };
-        let request =
-            CreateSchemaRequest { schema: Some(schema), document: self.schema.clone(), ..Default::default() };
+        let schema =
+            Schema { id: format!("Attack.N{number}"), document: self.schema.clone(), ..Schema::default() };
+        let request = CreateSchemaRequest { schema: Some(schema), ..Default::default() };
         let created = library.schemas().create_schema(library.request(request)).await?.into_inner();
         let name = format!("test.attack.schema-{number}");
         let event_type = EventType {

@@ -19,6 +19,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("tls", &[]),
     ("model", &[]),
     ("proto", &[]),
+    ("api", &["proto"]),
     ("log", &[]),
     ("raft", &["log"]),
     ("partition", &["raft", "log"]),
@@ -29,10 +30,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("activity", &["cluster", "partition", "catalog", "sinks", "proto"]),
     ("delivery", &["activity", "cluster", "partition", "catalog", "sinks"]),
     ("control", &["activity", "catalog", "sinks", "delivery", "cluster"]),
-    ("edge", &["control", "ingest", "proto"]),
+    ("edge", &["control", "ingest", "proto", "api"]),
     ("client", &["proto"]),
     ("testkit", &["client", "proto"]),
-    ("cli", &["client", "proto"]),
+    ("cli", &["client", "proto", "api"]),
     (
         "server",
         &[

@@ -3,7 +3,8 @@
 mod redrive;
 
 use clap::{Args, Subcommand};
-use fanfare_client::{CloudEventJson, time};
+use fanfare_api::cloud_event::CloudEventJson;
+use fanfare_client::time;
 use fanfare_proto::v1;
 
 use crate::{

@@ -1,8 +1,9 @@
 //! `fanfare event`: follow the log, or find one event in it.
 
 use clap::{Args, Subcommand};
+use fanfare_api::cloud_event::CloudEventJson;
 use fanfare_client::time;
-use fanfare_client::{Client, CloudEventJson, DEFAULT_SOURCE};
+use fanfare_client::{Client, DEFAULT_SOURCE};
 use fanfare_proto::v1;
 use serde::Serialize;
 use tonic::Code;

@@ -145,9 +145,15 @@ async fn create(arguments: CreateKeyArguments, session: &Session) -> Result<(), 
         nanos: 0,
     });
     let role = v1::Role::from(role).into();
-    let key = v1::ApiKey { description, role, expire_time, signs_webhooks, ..v1::ApiKey::default() };
-    let request =
-        v1::CreateApiKeyRequest { api_key: Some(key), account_id: account, request_id: Client::request_id() };
+    let key = v1::ApiKey {
+        description,
+        role,
+        expire_time,
+        signs_webhooks,
+        account_id: account,
+        ..v1::ApiKey::default()
+    };
+    let request = v1::CreateApiKeyRequest { api_key: Some(key), request_id: Client::request_id() };
     let created = session
         .call_again(attempted, async |client| {
             client.api_keys().create_api_key(client.request(request.clone())).await

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use clap::Args;
-use fanfare_client::CloudEventJson;
+use fanfare_api::cloud_event::CloudEventJson;
 use fanfare_proto::{
     cloudevents::v1::cloud_event::{CloudEventAttributeValue, cloud_event_attribute_value::Attr},
     v1,

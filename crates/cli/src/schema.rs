@@ -173,9 +173,8 @@ async fn create(arguments: CreateSchemaArguments, session: &Session) -> Result<(
     let attempted = format!("create schema {}", arguments.id);
     let CreateSchemaArguments { id, description, compatibility, .. } = arguments;
     let compatibility = compatibility.into();
-    let schema = v1::Schema { id, description, compatibility, ..v1::Schema::default() };
-    let request =
-        v1::CreateSchemaRequest { schema: Some(schema), document, request_id: Client::request_id() };
+    let schema = v1::Schema { id, description, compatibility, document, ..v1::Schema::default() };
+    let request = v1::CreateSchemaRequest { schema: Some(schema), request_id: Client::request_id() };
     let created = session
         .call_again(&attempted, async |client| {
             client.schemas().create_schema(client.request(request.clone())).await

@@ -168,14 +168,12 @@ async fn create(arguments: CreateSubscriptionArguments, session: &Session) -> Re
         sink_id: arguments.sink,
         receive_events_from_subaccounts: arguments.subaccounts,
         selectors: arguments.types.into_iter().map(|TypeArgument(selector)| selector).collect(),
+        start: Some(arguments.from.0),
         ..v1::Subscription::default()
     };
     let attempted = "create subscription";
-    let request = v1::CreateSubscriptionRequest {
-        subscription: Some(subscription),
-        start: Some(arguments.from.0),
-        request_id: Client::request_id(),
-    };
+    let request =
+        v1::CreateSubscriptionRequest { subscription: Some(subscription), request_id: Client::request_id() };
     let created = session
         .call_again(attempted, async |client| {
             client.subscriptions().create_subscription(client.request(request.clone())).await

@@ -3,7 +3,6 @@
 //! Cheap to clone; clones share the connection. Every unary call has a deadline. Any node of a cluster takes any call: a
 //! client that knows several connects to another one when its own is gone, and its streams move to the leader.
 
-mod cloud_event;
 mod connector;
 mod event_builder;
 mod leader_search;
@@ -33,7 +32,6 @@ use tonic::{
 };
 
 use self::connector::NodeConnector;
-pub use cloud_event::CloudEventJson;
 pub use event_builder::{DEFAULT_SOURCE, EventBuilder};
 pub use publish_stream::{Acknowledgement, PublishStream, Stored};
 pub use refusals::Wait;

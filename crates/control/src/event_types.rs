@@ -76,12 +76,12 @@ impl Control {
         let mut rounds = UpdateRounds::new(etag);
         loop {
             let stored = self.event_type(tenant, name)?;
+            let expected = Some(rounds.expected(&*stored)?);
             let settings = change(&stored)?;
             if stored.is_system || settings.is_system {
                 self.check_system_change(tenant)?;
             }
             let status = settings.status.ok_or_else(|| FieldViolation::required("event_type.status"))?;
-            let expected = Some(rounds.expected(&*stored)?);
             match self.catalog.update_event_type(tenant, with_status(settings, status), expected).await {
                 Err(error) if rounds.goes_on_after(&error) => {}
                 answer => return Ok(answer?),

@@ -44,11 +44,11 @@ impl Control {
         &self,
         tenant: Tenant,
         id: &str,
-        change: impl FnOnce(OwnLimits) -> OwnLimits,
+        change: impl FnOnce(OwnLimits) -> Result<OwnLimits, FieldViolation>,
     ) -> Result<LimitsView, ControlError> {
         let (stored, catalog) = (self.account_limits(tenant, id)?, self.catalog.by(tenant));
         let account = self.limits_scope(tenant, id)?;
-        let limits = change(if account.is_some() { stored.own } else { stored.limits.into() });
+        let limits = change(if account.is_some() { stored.own } else { stored.limits.into() })?;
         if limits.retained_bytes_max.is_some_and(|bytes| bytes < RETAINED_BYTES_MIN) {
             let problem =
                 format!("is below {RETAINED_BYTES_MIN} (128 MiB): raise it, or limit the bytes per second");

@@ -130,14 +130,14 @@ impl Control {
         tenant: Tenant,
         id: &str,
         etag: &str,
-        change: impl Fn(&Schema) -> SchemaSettings + Send,
+        change: impl Fn(&Schema) -> Result<SchemaSettings, FieldViolation> + Send,
     ) -> Result<Arc<Schema>, ControlError> {
         check_name("schema.id", id)?;
         let mut rounds = UpdateRounds::new(etag);
         loop {
             let stored = self.writable_schema(tenant, id)?;
             let expected = Some(rounds.expected(&*stored)?);
-            match self.catalog.update_schema(tenant, id, change(&stored), expected).await {
+            match self.catalog.update_schema(tenant, id, change(&stored)?, expected).await {
                 Err(error) if rounds.goes_on_after(&error) => {}
                 answer => return Ok(answer?),
             }

@@ -182,17 +182,17 @@ impl Control {
         tenant: Tenant,
         id: &str,
         etag: &str,
-        change: impl Fn(&Sink) -> SinkSettings + Send,
+        change: impl Fn(&Sink) -> Result<SinkSettings, FieldViolation> + Send,
     ) -> Result<Arc<Sink>, ControlError> {
         let id = parse_id::<SinkId>("sink.id", id)?;
         let mut rounds = UpdateRounds::new(etag);
         loop {
             let stored = self.account(tenant)?.sinks.get(&id).cloned().ok_or_else(|| unknown(id))?;
-            let mut sink = new_sink(change(&stored))?;
+            let expected_revision = Some(rounds.expected(&*stored)?);
+            let mut sink = new_sink(change(&stored)?)?;
             keep_previous_secret(&stored.config, &mut sink.config);
             self.sinks.check(&sink.config)?;
             check_validity(Some(&stored.config), &sink.config, self.environment.clock().unix_ms())?;
-            let expected_revision = Some(rounds.expected(&*stored)?);
             let change = SinkChange { sink, expected_revision };
             match self.catalog.update_sink(tenant, id, change).await {
                 Err(error) if rounds.goes_on_after(&error) => {}

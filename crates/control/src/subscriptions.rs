@@ -169,7 +169,7 @@ impl Control {
         tenant: Tenant,
         id: &str,
         etag: &str,
-        change: impl Fn(&Subscription) -> SubscriptionSettings + Send,
+        change: impl Fn(&Subscription) -> Result<SubscriptionSettings, FieldViolation> + Send,
     ) -> Result<SubscriptionStatus, ControlError> {
         let id = parse_id::<SubscriptionId>("subscription.id", id)?;
         let mut rounds = UpdateRounds::new(etag);
@@ -177,7 +177,7 @@ impl Control {
             let stored = self.stored_subscription(tenant, id)?;
             let expected = Some(rounds.expected(&*stored)?);
             let account = self.account(tenant)?;
-            let new = new_subscription(&account, change(&stored))?;
+            let new = new_subscription(&account, change(&stored)?)?;
             check_wildcards(&account, &new, Some(&stored))?;
             match self.catalog.update_subscription(tenant, id, new, expected).await {
                 Err(error) if rounds.goes_on_after(&error) => {}

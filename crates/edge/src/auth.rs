@@ -1,23 +1,17 @@
 //! Authentication and authorization of every call: the caller comes from the credential, never from the request.
 
-use std::{
-    future::ready,
-    mem,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use fanfare_control::{Authenticator, ChangeError, Tenant};
 use fanfare_model::AccountId;
-use futures_util::future::{BoxFuture, Either, FutureExt};
-use http::{Request, Response, header};
-use tonic::Status;
-use tower::{Layer, Service};
+use fanfare_proto::v1::Permission;
+use futures_util::future::{BoxFuture, FutureExt};
+use http::header;
 
 use crate::{
-    permission::{self, Access, Permission},
+    change_limits::{ChangeLimiter, RunningChange},
+    permission,
     problem::{Condition, Problem},
 };
 
@@ -27,88 +21,63 @@ const KEY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Tells the account whose key the headers of a call carry.
 pub(crate) type Identify = Arc<dyn Fn(&http::HeaderMap) -> Option<AccountId> + Send + Sync>;
 
-/// Caller of an authenticated call.
+/// The caller of an authenticated request.
 #[derive(Clone)]
 struct Principal {
     tenant: Tenant,
     authenticator: Authenticator,
 }
 
-/// Lets calls through to a service only for callers that are permitted to make them.
+/// Proof that a request passed the [`Gate`]. A change counts against its account's limits until this is dropped.
+pub(crate) struct Admission {
+    principal: Principal,
+    _change: Option<RunningChange>,
+}
+
+/// The checks that every request must pass, whatever its protocol: authentication, permission and change limits.
 #[derive(Clone)]
 pub(crate) struct Gate {
     authenticator: Authenticator,
+    changes: ChangeLimiter,
 }
 
 impl Gate {
-    pub(crate) fn new(authenticator: Authenticator) -> Self {
-        Self { authenticator }
+    pub(crate) fn new(authenticator: Authenticator, changes: ChangeLimiter) -> Self {
+        Self { authenticator, changes }
     }
 
-    /// Tells the account whose key a call carries, before the call is let in.
+    /// Returns a function that finds a request's account, so that the listener can apply per-account limits.
     pub(crate) fn identify(self) -> Identify {
         Arc::new(move |headers| self.authenticate(headers).ok().map(|tenant| tenant.account()))
     }
 
-    /// The caller; none if the call is for anybody.
-    ///
-    /// A method that the table does not list is refused to every caller, so that a service that is added without a row
-    /// is closed, not open.
-    fn admit(&self, path: &str, headers: &http::HeaderMap) -> Result<Option<Tenant>, Status> {
-        let access = permission::of_method(path);
-        if access == Some(Access::Anybody) {
-            return Ok(None);
-        }
-        let tenant = self.authenticate(headers)?;
-        let Some(Access::Requires(permission)) = access else {
-            return Err(Status::unimplemented("this service has no such method"));
-        };
-        check_role(tenant, permission, path)?;
-        Ok(Some(tenant))
-    }
-
-    /// The caller of a request that has the effect of the gRPC method at `path`, which is for no one without a key.
+    /// Checks a request that has the effect of the gRPC method at `path`.
     ///
     /// # Errors
-    /// As [`Self::admit`].
-    pub(crate) async fn caller_of(&self, path: &str, headers: &http::HeaderMap) -> Result<Tenant, Problem> {
-        if !self.is_current(path, headers) {
-            self.authenticator.ensure_linearizable().await?;
-        }
-        let tenant = self.authenticate(headers)?;
-        match permission::of_method(path) {
-            Some(Access::Requires(permission)) => check_role(tenant, permission, path).map(|()| tenant),
-            Some(Access::Anybody) | None => Err(Problem::key_missing()),
-        }
-    }
-
-    /// As [`Self::caller_of`], for an answer that stays open.
-    pub(crate) async fn stream_caller_of(
-        &self,
-        path: &str,
-        headers: &http::HeaderMap,
-    ) -> Result<StreamCaller, Problem> {
-        let tenant = self.caller_of(path, headers).await?;
-        Ok(StreamCaller { tenant, key_end: key_end(self.authenticator.clone(), tenant).boxed() })
-    }
-
-    /// True if the call can be judged by what this node knows: a change that was made through another node may be on its way
-    /// here. Publishing need not know the newest changes, as long as its key is known and not stale.
-    fn is_current(&self, path: &str, headers: &http::HeaderMap) -> bool {
-        let publishes = || {
-            permission::of_method(path) == Some(Access::Requires(Permission::PublishEvents))
-                && self.authenticator.is_recent()
-                && self.authenticate(headers).is_ok()
+    /// If the key is missing or invalid, its role lacks the method's permission, the account exceeds its change limits,
+    /// or the node cannot confirm that its keys are up to date.
+    pub(crate) async fn admit(&self, path: &str, headers: &http::HeaderMap) -> Result<Admission, Problem> {
+        let permission = permission::of_method(path);
+        // A change made through another node may not have arrived yet. Publishing tolerates that for a short time, as
+        // long as this node already has the key.
+        let is_fast_path = permission == Some(Permission::PublishEvents) && self.authenticator.is_recent();
+        let tenant = match self.authenticate(headers) {
+            Ok(tenant) if is_fast_path => tenant,
+            _ => {
+                if !self.authenticator.is_current() {
+                    self.authenticator.ensure_linearizable().await?;
+                }
+                self.authenticate(headers)?
+            }
         };
-        self.authenticator.is_current() || permission::of_method(path) == Some(Access::Anybody) || publishes()
-    }
-
-    /// The request with its caller, if the caller may make it.
-    fn let_in<B>(&self, mut request: Request<B>) -> Result<Request<B>, Status> {
-        if let Some(tenant) = self.admit(request.uri().path(), request.headers())? {
-            request.extensions_mut().insert(Principal { tenant, authenticator: self.authenticator.clone() });
-        }
-        Ok(request)
+        let permission = permission.ok_or_else(|| Problem::route_unknown(path))?;
+        check_role(tenant, permission, path)?;
+        let change =
+            permission::is_change(permission).then(|| self.changes.begin(tenant.account())).transpose()?;
+        Ok(Admission {
+            principal: Principal { tenant, authenticator: self.authenticator.clone() },
+            _change: change,
+        })
     }
 
     fn authenticate(&self, headers: &http::HeaderMap) -> Result<Tenant, Problem> {
@@ -130,68 +99,42 @@ impl Gate {
     }
 }
 
-impl<S> Layer<S> for Gate {
-    type Service = Gated<S>;
+impl Admission {
+    /// Adds the caller to a request for a gRPC service, which reads it with [`tenant`] or [`stream_caller`].
+    pub(crate) fn attach(&self, extensions: &mut http::Extensions) {
+        extensions.insert(self.principal.clone());
+    }
 
-    fn layer(&self, service: S) -> Gated<S> {
-        Gated { service, gate: self.clone() }
+    /// # Errors
+    /// If the key was revoked or expired while the request body was arriving.
+    pub(crate) fn tenant(&self) -> Result<Tenant, Problem> {
+        self.principal.tenant()
+    }
+
+    /// # Errors
+    /// As [`Self::tenant`].
+    pub(crate) fn stream_caller(&self) -> Result<StreamCaller, Problem> {
+        self.principal.stream_caller()
     }
 }
 
-/// A service behind the gate.
-#[derive(Clone)]
-pub(crate) struct Gated<S> {
-    service: S,
-    gate: Gate,
-}
-
-impl<S, B, R> Service<Request<B>> for Gated<S>
-where
-    S: Service<Request<B>, Response = Response<R>, Future: Send> + Clone + Send + 'static,
-    S::Error: Send,
-    B: Send + 'static,
-    R: Default + Send + 'static,
-{
-    type Response = Response<R>;
-    type Error = S::Error;
-    type Future = Either<S::Future, BoxFuture<'static, Result<Response<R>, S::Error>>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.service.poll_ready(context)
+impl Principal {
+    fn tenant(&self) -> Result<Tenant, Problem> {
+        if self.authenticator.is_live(self.tenant) { Ok(self.tenant) } else { Err(key_ended()) }
     }
 
-    fn call(&mut self, request: Request<B>) -> Self::Future {
-        if self.gate.is_current(request.uri().path(), request.headers()) {
-            return match self.gate.let_in(request) {
-                Ok(request) => Either::Left(self.service.call(request)),
-                Err(status) => Either::Right(ready(Ok(status.into_http())).boxed()),
-            };
-        }
-        let gate = self.gate.clone();
-        // The one that is ready is called; its copy has to become ready itself.
-        let copy = self.service.clone();
-        let mut service = mem::replace(&mut self.service, copy);
-        let called = async move {
-            let current = gate.authenticator.ensure_linearizable().await;
-            let admitted =
-                current.map_err(|error| Problem::from(error).into()).and_then(|()| gate.let_in(request));
-            match admitted {
-                Ok(request) => service.call(request).await,
-                Err(status) => Ok(status.into_http()),
-            }
-        };
-        Either::Right(called.boxed())
+    fn stream_caller(&self) -> Result<StreamCaller, Problem> {
+        let tenant = self.tenant()?;
+        Ok(StreamCaller { tenant, key_end: key_end(self.authenticator.clone(), tenant).boxed() })
     }
 }
 
-/// The tenant of a call that passed the gate.
+/// Returns the caller of a gRPC request.
 ///
 /// # Errors
-/// If the call did not pass the gate: a service that is wired without it lets nobody in. Or if the key has ended since: the
-/// gate sees the headers of a call, and its message may follow much later.
+/// If the request did not pass the gate, or its key was revoked or expired while the message was arriving.
 pub(crate) fn tenant<T>(request: &tonic::Request<T>) -> Result<Tenant, Problem> {
-    let Principal { tenant, authenticator } = principal(request)?;
-    if authenticator.is_live(*tenant) { Ok(*tenant) } else { Err(key_ended()) }
+    principal(request)?.tenant()
 }
 
 /// Caller of a call that may stay open for as long as its key is live.
@@ -204,8 +147,7 @@ pub(crate) struct StreamCaller {
 /// # Errors
 /// As [`tenant`].
 pub(crate) fn stream_caller<T>(request: &tonic::Request<T>) -> Result<StreamCaller, Problem> {
-    let (tenant, authenticator) = (tenant(request)?, principal(request)?.authenticator.clone());
-    Ok(StreamCaller { tenant, key_end: key_end(authenticator, tenant).boxed() })
+    principal(request)?.stream_caller()
 }
 
 async fn key_end(authenticator: Authenticator, tenant: Tenant) -> Problem {
@@ -225,11 +167,6 @@ fn principal<T>(request: &tonic::Request<T>) -> Result<&Principal, Problem> {
 fn key_ended() -> Problem {
     let message = "the API key was revoked or has expired: go on with another one";
     Problem::new(Condition::KeyInvalid, message)
-}
-
-/// The account of a request that passed the gate; none of one that is for anybody.
-pub(crate) fn account(extensions: &http::Extensions) -> Option<AccountId> {
-    extensions.get::<Principal>().map(|principal| principal.tenant.account())
 }
 
 /// # Errors
@@ -285,6 +222,6 @@ mod tests {
     #[test]
     fn a_call_that_did_not_pass_the_gate_has_no_tenant() {
         let problem = tenant(&tonic::Request::new(())).unwrap_err();
-        assert_eq!(Status::from(problem).code(), tonic::Code::Unauthenticated);
+        assert_eq!(tonic::Status::from(problem).code(), tonic::Code::Unauthenticated);
     }
 }

@@ -1,27 +1,14 @@
 //! Limits of control changes. Every change is synced and taken in by all partitions of its account, in one order for all
 //! accounts: nobody may fill that order alone.
 
-use std::{
-    collections::HashMap,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use fanfare_fairness::TokenBucket;
 use fanfare_model::AccountId;
-use futures_util::future::{BoxFuture, Either, ready};
-use http::{Request, Response};
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tonic::Status;
-use tower::{Layer, Service};
 
-use crate::{
-    auth,
-    permission::{self, Access},
-    problem::{Detail, Problem},
-};
+use crate::problem::{Detail, Problem};
 
 /// A change that ends makes room for the next.
 const RUNNING_RETRY: Duration = Duration::from_millis(100);
@@ -62,14 +49,12 @@ impl ChangeLimiter {
         Self { limits, started: Instant::now(), accounts: Arc::default() }
     }
 
-    /// Counts a request of `account` that has the effect of the gRPC method at `path`; none if that changes nothing.
+    /// Counts a change that `account` starts now.
     ///
     /// # Errors
-    /// If the account is beyond a limit.
-    pub(crate) fn begin(&self, account: AccountId, path: &str) -> Result<Option<RunningChange>, Problem> {
-        let access = permission::of_method(path);
-        let is_change = matches!(access, Some(Access::Requires(permission)) if permission.is_change());
-        is_change.then(|| self.admit(account, self.started.elapsed())).transpose()
+    /// If the account exceeds a limit.
+    pub(crate) fn begin(&self, account: AccountId) -> Result<RunningChange, Problem> {
+        self.admit(account, self.started.elapsed())
     }
 
     /// `now` is the time since the limiter was made.
@@ -112,52 +97,6 @@ impl Drop for RunningChange {
 fn refused(limit: String, retry_after: Duration) -> Problem {
     Problem::overloaded(format!("{limit}: retry after the time given"), retry_after)
         .with_detail(Detail::Quota { subject: "changes", description: limit })
-}
-
-impl<S> Layer<S> for ChangeLimiter {
-    type Service = LimitedChanges<S>;
-
-    fn layer(&self, service: S) -> LimitedChanges<S> {
-        LimitedChanges { service, limiter: self.clone() }
-    }
-}
-
-/// A service behind the gate whose changes are limited.
-#[derive(Clone)]
-pub(crate) struct LimitedChanges<S> {
-    service: S,
-    limiter: ChangeLimiter,
-}
-
-impl<S, B, R> Service<Request<B>> for LimitedChanges<S>
-where
-    S: Service<Request<B>, Response = Response<R>>,
-    S::Future: Send + 'static,
-    S::Error: Send + 'static,
-    R: Default + Send + 'static,
-{
-    type Response = Response<R>;
-    type Error = S::Error;
-    type Future = Either<S::Future, BoxFuture<'static, Result<Response<R>, S::Error>>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.service.poll_ready(context)
-    }
-
-    fn call(&mut self, request: Request<B>) -> Self::Future {
-        let account = auth::account(request.extensions());
-        match account.map_or(Ok(None), |account| self.limiter.begin(account, request.uri().path())) {
-            Ok(None) => Either::Left(self.service.call(request)),
-            Ok(running) => {
-                let answer = self.service.call(request);
-                Either::Right(Box::pin(async move {
-                    let _running = running;
-                    answer.await
-                }))
-            }
-            Err(problem) => Either::Right(Box::pin(ready(Ok(Status::from(problem).into_http())))),
-        }
-    }
 }
 
 #[cfg(test)]

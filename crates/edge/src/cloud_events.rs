@@ -1,140 +1,93 @@
-//! Publishing by CloudEvents' HTTP protocol binding: one event in binary or structured mode, or a batch. GET reads.
+//! `/events`: the CloudEvents HTTP binding. POST publishes in binary, structured or batched mode, and GET streams.
 //!
-//! Source: <https://github.com/cloudevents/spec>, bindings/http-protocol-binding.md and formats/json-format.md, 1.0.2.
+//! Source: <https://github.com/cloudevents/spec>, bindings/http-protocol-binding.md, version 1.0.2.
 
-mod answer;
 mod binary;
 mod server_sent;
-mod structured;
 
-use std::{
-    convert::Infallible,
-    task::{Context, Poll},
+use std::sync::Arc;
+
+use axum::{
+    Router,
+    extract::{Request, State},
+    response::{IntoResponse, Response},
+    routing::post,
 };
-
-use bytes::Bytes;
-use fanfare_ingest::{EventReader, Ingest};
-use fanfare_proto::cloudevents::v1::CloudEvent;
-use futures_util::future::{BoxFuture, FutureExt};
-use http::{HeaderMap, Method, Request, Response, header, request::Parts};
-use http_body_util::{BodyExt, LengthLimitError, Limited};
-use hyper::body::Body;
+use fanfare_api::cloud_event;
+use fanfare_control::Control;
+use fanfare_ingest::{EventReader, Ingest, PublishOutcome};
+use http::header;
 use prost::Message;
-use tonic::{Status, body::Body as TonicBody};
-use tower::Service;
+use serde_json::{Value, json};
 
-pub(crate) use self::answer::refusal;
 use crate::{
     auth::Gate,
+    body,
     problem::{Condition, Problem},
 };
 
-pub(crate) const PATH: &str = "/events";
-/// The gRPC method with the same effect, whose permission is needed.
+/// The gRPC method whose permission publishing requires.
 const METHOD: &str = "/fanfare.v1.PublisherService/PublishBatch";
-/// Bytes of a body besides those of its events: names and signs of JSON.
+/// The allowance for JSON syntax in a body, in addition to the events themselves.
 const FORMAT_BYTES: usize = 1 << 20;
+const STRUCTURED: &str = "application/cloudevents+json";
+const BATCHED: &str = "application/cloudevents-batch+json";
 
-/// Events of a request, in its order.
-enum Published {
-    One(CloudEvent),
-    Batch(Vec<CloudEvent>),
-}
-
-/// Publishes for any caller that the gate lets in.
-#[derive(Clone)]
 pub(crate) struct EventGateway {
     pub(crate) ingest: Ingest,
     pub(crate) reader: EventReader,
-    pub(crate) control: fanfare_control::Control,
+    pub(crate) control: Control,
     pub(crate) gate: Gate,
 }
 
-impl EventGateway {
-    async fn answer<B>(self, request: Request<B>) -> Response<TonicBody>
-    where
-        B: Body<Data = Bytes, Error: Into<tower::BoxError>> + Send,
-    {
-        let (parts, body) = request.into_parts();
-        let answered = match parts.method {
-            Method::GET => server_sent::read(&self, &parts).await,
-            _ => self.publish(&parts, body).await,
-        };
-        answered.unwrap_or_else(|problem| refusal(&problem))
-    }
-
-    async fn publish<B>(&self, parts: &Parts, body: B) -> Result<Response<TonicBody>, Problem>
-    where
-        B: Body<Data = Bytes, Error: Into<tower::BoxError>> + Send,
-    {
-        let tenant = self.gate.caller_of(METHOD, &parts.headers).await?;
-        if parts.method != Method::POST {
-            return Err(Problem::field("method", format!("is {}: events are sent by POST", parts.method)));
-        }
-        let limit = self.ingest.limits().request_bytes_max;
-        // Base64 takes a third more than what it stands for.
-        let body = Limited::new(body, limit + limit / 2 + FORMAT_BYTES).collect().await;
-        let body = body.map_err(|error| unreadable(&error, limit))?.to_bytes();
-        let (events, is_batch) = match read(&parts.headers, body)? {
-            Published::One(event) => (vec![event], false),
-            Published::Batch(events) => (events, true),
-        };
-        let encoded: Vec<_> = events.iter().map(Message::encode_to_vec).collect();
-        if encoded.iter().map(Vec::len).sum::<usize>() > limit {
-            return Err(too_large(limit));
-        }
-        let outcomes = self.ingest.publish(tenant, encoded.iter().map(Vec::as_slice)).await;
-        Ok(if is_batch { answer::of_batch(&outcomes) } else { answer::of_one(&outcomes[0]) })
-    }
+pub(crate) fn router(gateway: EventGateway) -> Router {
+    Router::new().route("/events", post(publish).get(server_sent::read)).with_state(Arc::new(gateway))
 }
 
-/// The mode is that of the content type.
-fn read(headers: &HeaderMap, body: Bytes) -> Result<Published, Problem> {
-    if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
-        return Err(Problem::field("content-encoding", "is not served: send the body as it is"));
-    }
-    let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let media_type = content_type.unwrap_or_default().split(';').next().unwrap_or_default().trim();
-    match media_type.to_ascii_lowercase().as_str() {
-        "application/cloudevents+json" => Ok(Published::One(structured::event(&body, "event")?)),
-        "application/cloudevents-batch+json" => Ok(Published::Batch(structured::batch(&body)?)),
+async fn publish(State(gateway): State<Arc<EventGateway>>, request: Request) -> Result<Response, Problem> {
+    let (parts, body) = request.into_parts();
+    let admission = gateway.gate.admit(METHOD, &parts.headers).await?;
+    let limit = gateway.ingest.limits().request_bytes_max;
+    // Base64 is a third larger than the data it encodes.
+    let body = body::read(&parts, body, limit + limit / 2 + FORMAT_BYTES).await?;
+    let media_type = body::media_type(&parts.headers);
+    let events = match media_type.as_str() {
+        STRUCTURED => vec![cloud_event::parse(&body, "")?],
+        BATCHED => cloud_event::parse_batch(&body)?,
         other if other.starts_with("application/cloudevents") => {
-            let problem = "is none of application/cloudevents+json and application/cloudevents-batch+json, and an \
-                           event in binary mode has that of its data";
-            Err(Problem::field("content-type", problem))
+            let problem =
+                format!("must be {STRUCTURED}, {BATCHED} or, in binary mode, the media type of the data");
+            return Err(Problem::unsupported("Content-Type", problem));
         }
-        _ => Ok(Published::One(binary::event(headers, content_type, body)?)),
+        _ => vec![binary::event(&parts.headers, body)?],
+    };
+    let encoded: Vec<_> = events.iter().map(Message::encode_to_vec).collect();
+    if encoded.iter().map(Vec::len).sum::<usize>() > limit {
+        let message = format!("the request contains more than {limit} bytes of events: send smaller batches");
+        return Err(Problem::new(Condition::RequestTooLarge, message));
     }
+    let outcomes = gateway.ingest.publish(admission.tenant()?, encoded.iter().map(Vec::as_slice)).await;
+
+    // A batch fails with the status of its first rejected event. Deduplication makes it safe to resend all of it.
+    let rejection = outcomes.iter().find_map(|outcome| outcome.as_ref().err()).map(Problem::from);
+    let document = if media_type == BATCHED {
+        let mut document = rejection.as_ref().map_or_else(|| json!({}), Problem::to_json);
+        document["results"] = outcomes.iter().map(result).collect();
+        document
+    } else {
+        result(&outcomes[0])
+    };
+    Ok(match rejection {
+        Some(problem) => problem.respond_with(&document),
+        None => ([(header::CONTENT_TYPE, "application/json")], document.to_string()).into_response(),
+    })
 }
 
-fn unreadable(error: &tower::BoxError, limit_bytes: usize) -> Problem {
-    if error.is::<LengthLimitError>() {
-        return too_large(limit_bytes);
-    }
-    match error.downcast_ref::<Status>() {
-        Some(status) => Problem::new(Condition::Overloaded, status.message()),
-        None => Problem::new(Condition::RequestMalformed, "the body did not arrive whole: send it again"),
-    }
-}
-
-fn too_large(limit_bytes: usize) -> Problem {
-    let message = format!("the request holds more than {limit_bytes} bytes of events: send fewer at once");
-    Problem::new(Condition::RequestTooLarge, message)
-}
-
-impl<B> Service<Request<B>> for EventGateway
-where
-    B: Body<Data = Bytes, Error: Into<tower::BoxError>> + Send + 'static,
-{
-    type Response = Response<TonicBody>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<B>) -> Self::Future {
-        self.clone().answer(request).map(Ok).boxed()
+fn result(outcome: &PublishOutcome) -> Value {
+    match outcome {
+        Ok(stored) => {
+            json!({ "partition": stored.partition, "offset": stored.offset.0, "duplicate": stored.duplicate })
+        }
+        Err(rejection) => Problem::from(rejection).to_json(),
     }
 }

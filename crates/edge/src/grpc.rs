@@ -1,4 +1,4 @@
-//! The public API in gRPC: every service, reflection and health on one port.
+//! The gRPC API: every service, plus reflection and health checks.
 
 mod cluster;
 mod control;
@@ -13,8 +13,12 @@ mod status;
 mod time;
 mod wire;
 
-use std::io;
-
+use axum::{
+    Router,
+    extract::{Request, State},
+    middleware::{Next, from_fn, from_fn_with_state},
+    response::{IntoResponse, Response},
+};
 use fanfare_control::{ClusterControl, Control};
 use fanfare_ingest::{EventReader, Ingest};
 use fanfare_proto::v1::{
@@ -24,12 +28,14 @@ use fanfare_proto::v1::{
     schema_service_server::SchemaServiceServer, sink_service_server::SinkServiceServer,
     subscription_service_server::SubscriptionServiceServer,
 };
+use http::{Method, header};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
+use tonic::{Status, service::Routes};
 use tonic_health::pb::health_server::HealthServer;
 
 pub use self::health::Readiness;
+#[cfg(test)]
+pub(crate) use self::wire::EVENTS_MAX;
 use self::{
     cluster::ClusterNodes,
     control::{ActivityLogs, ControlServices},
@@ -40,96 +46,84 @@ use self::{
 };
 use crate::{
     auth::Gate,
-    change_limits::{ChangeLimiter, ChangeLimits},
-    cloud_events::{self, EventGateway},
-    listener::{self, ListenerLimits, PublicPort, Served},
-    rest::{self, BaseUrl, Gateway},
+    body::is_grpc,
+    problem::{Condition, Problem},
 };
 
-#[cfg(test)]
-pub(crate) use wire::EVENTS_MAX;
-
-/// Parts of the node that the public API speaks for.
-pub struct Services {
-    pub ingest: Ingest,
-    pub reader: EventReader,
-    pub control: Control,
-    pub cluster: ClusterControl,
-    pub change_limits: ChangeLimits,
-    /// The address by which clients know the node, for links in answers; none: as each request names its host.
-    pub public_url: Option<String>,
-    /// The answer to health checks.
-    pub readiness: watch::Receiver<Readiness>,
+/// Returns Fanfare's own services. They reject any request that does not carry an admission from the [`Gate`].
+pub(crate) fn services(
+    ingest: Ingest,
+    reader: EventReader,
+    control: Control,
+    cluster: ClusterControl,
+) -> Router {
+    let services = ControlServices::new(control.clone());
+    Routes::new(RawService(Publisher::new(ingest)))
+        .add_service(RawService(Reader::new(reader)))
+        .add_service(EventTypeServiceServer::new(services.clone()))
+        .add_service(SchemaServiceServer::new(services.clone()))
+        .add_service(SinkServiceServer::new(services.clone()))
+        .add_service(SubscriptionServiceServer::new(services.clone()))
+        .add_service(DeadLetterServiceServer::new(services.clone()))
+        .add_service(ActivityServiceServer::new(ActivityLogs(control)))
+        .add_service(ApiKeyServiceServer::new(services.clone()))
+        .add_service(AccountServiceServer::new(services))
+        .add_service(ClusterServiceServer::new(ClusterNodes(cluster)))
+        .into_axum_router()
+        .reset_fallback()
 }
 
-/// Reason why the public port is not served any more.
-#[derive(Debug, thiserror::Error)]
-pub enum ServeError {
-    #[error("failed to describe the services for reflection")]
-    Reflection(#[from] tonic_reflection::server::Error),
-    #[error("failed to accept connections")]
-    Listener(#[from] io::Error),
-}
-
-/// Serves until `stop`, then ends each connection after its running calls.
+/// Returns the gRPC routes: `services` behind the gate, and the standard services, which need no API key.
 ///
 /// # Errors
-/// If the listening socket fails for good.
-pub async fn serve(
-    port: PublicPort,
-    services: Services,
-    limits: ListenerLimits,
-    stop: CancellationToken,
-) -> Result<(), ServeError> {
-    let identify = Gate::new(services.control.authenticator()).identify();
-    let is_encrypted = port.certificate.is_some();
-    let served = Served { routes: services.into_routes(is_encrypted)?, identify };
-    Ok(listener::serve(port, served, limits, stop).await?)
+/// If the descriptors are invalid.
+pub(crate) fn router(
+    services: Router,
+    gate: Gate,
+    readiness: watch::Receiver<Readiness>,
+) -> Result<Router, tonic_reflection::server::Error> {
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(fanfare_proto::DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let standard = Routes::new(HealthServer::new(HealthChecks(readiness)))
+        .add_service(reflection().build_v1()?)
+        .add_service(reflection().build_v1alpha()?)
+        .into_axum_router()
+        .reset_fallback()
+        .route_layer(from_fn(async |request: Request, next: Next| match reject_other_protocols(&request) {
+            Some(rejection) => rejection,
+            None => next.run(request).await,
+        }));
+    Ok(services.route_layer(from_fn_with_state(gate, admit)).merge(standard))
 }
 
-impl Services {
-    /// Every service behind the one gate: none can be added without it.
-    pub(crate) fn into_routes(self, is_encrypted: bool) -> Result<Routes, ServeError> {
-        let gate = Gate::new(self.control.authenticator());
-        let changes = ChangeLimiter::new(self.change_limits);
-        let gateway = Gateway {
-            control: self.control.clone(),
-            gate: gate.clone(),
-            changes: changes.clone(),
-            base_url: self.public_url.map_or(BaseUrl::OfRequest { is_encrypted }, BaseUrl::Configured),
-        };
-        let events = EventGateway {
-            ingest: self.ingest.clone(),
-            reader: self.reader.clone(),
-            control: self.control.clone(),
-            gate: gate.clone(),
-        };
-        let control = ControlServices::new(self.control.clone());
-        let mut routes = Routes::builder();
-        routes
-            .add_service(RawService(Publisher::new(self.ingest)))
-            .add_service(RawService(Reader::new(self.reader)))
-            .add_service(EventTypeServiceServer::new(control.clone()))
-            .add_service(SchemaServiceServer::new(control.clone()))
-            .add_service(SinkServiceServer::new(control.clone()))
-            .add_service(SubscriptionServiceServer::new(control.clone()))
-            .add_service(DeadLetterServiceServer::new(control.clone()))
-            .add_service(ActivityServiceServer::new(ActivityLogs(self.control)))
-            .add_service(ApiKeyServiceServer::new(control.clone()))
-            .add_service(AccountServiceServer::new(control))
-            .add_service(ClusterServiceServer::new(ClusterNodes(self.cluster)));
-        routes.add_service(HealthServer::new(HealthChecks(self.readiness)));
-        let described = || {
-            tonic_reflection::server::Builder::configure()
-                .register_encoded_file_descriptor_set(fanfare_proto::DESCRIPTORS)
-                .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-        };
-        routes.add_service(described().build_v1()?).add_service(described().build_v1alpha()?);
-        let mut routes = routes.routes().into_axum_router().layer(changes).layer(gate);
-        routes = routes.route_service(cloud_events::PATH, events);
-        for route in rest::ROUTES {
-            routes = routes.route_service(route, gateway.clone());
+async fn admit(State(gate): State<Gate>, mut request: Request, next: Next) -> Response {
+    if let Some(rejection) = reject_other_protocols(&request) {
+        return rejection;
+    }
+    let (uri, headers) = (request.uri(), request.headers());
+    match gate.admit(uri.path(), headers).await {
+        Ok(admission) => {
+            admission.attach(request.extensions_mut());
+            next.run(request).await
         }
-        Ok(Routes::from(routes))
+        Err(problem) => Status::from(problem).into_http(),
+    }
+}
+
+/// gRPC reports errors with HTTP status 200, which any other client would mistake for success.
+fn reject_other_protocols(request: &Request) -> Option<Response> {
+    const HINT: &str = "this is a gRPC endpoint, and the JSON API is under /api/v1";
+    if request.method() != Method::POST {
+        let problem = Problem::new(Condition::MethodNotAllowed, format!("the method must be POST: {HINT}"));
+        Some(([(header::ALLOW, "POST")], problem).into_response())
+    } else if !is_grpc(request.headers()) {
+        Some(
+            Problem::unsupported("Content-Type", format!("must be application/grpc: {HINT}")).into_response(),
+        )
+    } else {
+        None
     }
 }

@@ -1,10 +1,18 @@
-//! The edge of the node: listener and limits, authentication, permissions, and the protocols of the public API.
+//! The public API of a node: the listener and its limits, authentication, permissions, and four protocols on one port.
 //!
-//! Protocols are thin: each converts requests to those of `control` and `ingest`, and results and errors back. Errors
-//! become [`problem::Problem`]s in one table, which every protocol shares; nothing below this crate knows a status
-//! code. Every call passes [`auth`], which denies what [`permission`] does not list.
+//! [`router`] selects the protocol. Each protocol converts requests for `control` and `ingest`, and converts the results
+//! back. Every request passes the same [`auth::Gate`]. Every error becomes a [`problem::Problem`], so nothing below
+//! this crate uses status codes.
+
+mod router;
+
+mod cloud_events;
+mod grpc;
+mod json_api;
+mod twilio;
 
 mod auth;
+mod body;
 mod change_limits;
 mod permission;
 
@@ -13,16 +21,13 @@ mod page;
 pub mod problem;
 mod test_event;
 
-mod cloud_events;
-mod grpc;
-mod rest;
-
 mod listener;
 
 pub use self::{
     change_limits::ChangeLimits,
-    grpc::{Readiness, ServeError, Services, serve},
+    grpc::Readiness,
     listener::{CONNECTION_BYTES_MIN, ListenerLimits, PublicPort},
+    router::{ServeError, Services, serve},
 };
 
 #[cfg(test)]

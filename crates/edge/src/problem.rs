@@ -4,15 +4,19 @@
 //! condition with the message and details of one call. Every error of `control` and `ingest` becomes a problem in
 //! [`mapping`]; a protocol only writes problems down.
 
+mod http;
 mod mapping;
 mod table;
 
-use std::time::Duration;
+use std::{error::Error, time::Duration};
+
+use fanfare_api::FieldError;
 
 pub use self::table::{Condition, Retry, Row};
 
 /// One answer other than success.
-#[derive(Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
 pub(crate) struct Problem {
     condition: Condition,
     /// Replaces the retry advice of the condition's row.
@@ -25,7 +29,7 @@ pub(crate) struct Problem {
 }
 
 /// Machine-readable part of a problem.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Detail {
     None,
     /// Fields of the request that are wrong.
@@ -68,6 +72,24 @@ impl Problem {
         Self::new(Condition::KeyMissing, "no API key: send `authorization: Bearer KEY`")
     }
 
+    /// Returns the problem that caused `error`, such as the one that a gRPC status was created from.
+    pub(crate) fn find(error: &(dyn Error + 'static)) -> Option<Self> {
+        std::iter::successors(Some(error), |error| (*error).source())
+            .find_map(|error| error.downcast_ref())
+            .cloned()
+    }
+
+    pub(crate) fn route_unknown(path: &str) -> Self {
+        let message =
+            format!("there is no endpoint at {path}: /api/v1/openapi.json lists the HTTP endpoints");
+        Self::new(Condition::RouteUnknown, message)
+    }
+
+    /// A body in a format that is not supported. `header` is the header that declares the format.
+    pub(crate) fn unsupported(header: &str, problem: impl Into<String>) -> Self {
+        Self { condition: Condition::MediaTypeUnsupported, ..Self::field(header, problem) }
+    }
+
     /// A request that is wrong at `field`.
     pub(crate) fn field(field: &str, problem: impl Into<String>) -> Self {
         let problem = problem.into();
@@ -89,6 +111,20 @@ impl Problem {
 
     pub(crate) fn with_fields(self, fields: Vec<FieldProblem>) -> Self {
         self.with_detail(Detail::Fields(fields))
+    }
+
+    /// Renames the invalid fields, including the one that the message starts with.
+    pub(crate) fn rename_fields(mut self, rename: impl Fn(&str) -> String) -> Self {
+        let Detail::Fields(fields) = &mut self.detail else { return self };
+        for FieldProblem { field, .. } in fields {
+            let renamed = rename(field);
+            if let Some(rest) = self.message.strip_prefix(field.as_str()).filter(|rest| rest.starts_with(':'))
+            {
+                self.message = format!("{renamed}{rest}");
+            }
+            *field = renamed;
+        }
+        self
     }
 
     pub(crate) fn with_detail(mut self, detail: Detail) -> Self {
@@ -128,5 +164,11 @@ impl Problem {
 
     pub(crate) fn metadata(&self) -> &[(&'static str, String)] {
         &self.metadata
+    }
+}
+
+impl From<FieldError> for Problem {
+    fn from(error: FieldError) -> Self {
+        Self::field(&error.field, error.problem)
     }
 }

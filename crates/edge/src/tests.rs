@@ -3,10 +3,13 @@
 mod cloud_events;
 mod control;
 mod health;
+mod http_client;
+mod json_api;
 mod publish;
 mod read;
-mod rest;
+mod routing;
 mod stream;
+mod twilio;
 
 use std::{
     path::Path,
@@ -285,7 +288,7 @@ async fn new_key(catalog: &Catalog, account: AccountId, role: fanfare_catalog::R
 async fn serve(services: Services, tasks: &TaskTracker) -> Channel {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let routes = services.into_routes(false).unwrap();
+    let routes = services.into_served(false).unwrap().router.into();
     let server = Server::builder().add_routes(routes).serve_with_incoming(TcpListenerStream::new(listener));
     tasks.spawn(server);
     Channel::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap()

@@ -32,7 +32,7 @@ fn dev_mode_delivers_its_sample_events() -> anyhow::Result<()> {
         .output()?;
     let stdout = String::from_utf8_lossy(&output.stdout);
     ensure!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
-    ensure!(stdout.contains("20 delivered"), "{stdout}");
+    ensure!(stdout.contains("published 20, delivered 20"), "{stdout}");
     Ok(())
 }
 

@@ -258,7 +258,7 @@ def subscribe(node, documents, hook, kinesis):
     for name, document in documents.items():
         schema_id = f"GitHub.{name}"
         schemas.CreateSchema(
-            schema_pb2.CreateSchemaRequest(schema=schema_pb2.Schema(id=schema_id), document=json.dumps(document)),
+            schema_pb2.CreateSchemaRequest(schema=schema_pb2.Schema(id=schema_id, document=json.dumps(document))),
             metadata=key,
         )
         event_type = event_type_pb2.EventType(name=f"com.github.{name}", schema_id=schema_id)

@@ -56,9 +56,8 @@ impl Fixture {
         let created = client.accounts().create_account(request).await.map_err(failed)?.into_inner();
         let account_id = created.account.ok_or_else(|| Failure::incomplete(attempted))?.id;
         self.created.push(Created::Account(account_id.clone()));
-        let api_key = Some(v1::ApiKey { role: v1::Role::Admin.into(), ..v1::ApiKey::default() });
-        let request =
-            client.request(v1::CreateApiKeyRequest { api_key, account_id, request_id: Client::request_id() });
+        let api_key = Some(v1::ApiKey { role: v1::Role::Admin.into(), account_id, ..v1::ApiKey::default() });
+        let request = client.request(v1::CreateApiKeyRequest { api_key, request_id: Client::request_id() });
         let created = client.api_keys().create_api_key(request).await.map_err(failed)?.into_inner();
         client.with_key(&created.secret).map_err(|_| Failure::incomplete(attempted))
     }
@@ -73,13 +72,10 @@ impl Fixture {
         let schema = v1::Schema {
             id: id.to_owned(),
             description: "made by fanfare bench".to_owned(),
+            document: payload::SCHEMA.to_owned(),
             ..v1::Schema::default()
         };
-        let request = v1::CreateSchemaRequest {
-            schema: Some(schema),
-            document: payload::SCHEMA.to_owned(),
-            request_id: Client::request_id(),
-        };
+        let request = v1::CreateSchemaRequest { schema: Some(schema), request_id: Client::request_id() };
         let response = self.client.schemas().create_schema(self.client.request(request)).await;
         let created = Created::Schema(id.to_owned());
         self.keep("create schema", created, response.map(drop))
@@ -131,7 +127,6 @@ impl Fixture {
         let subscription = v1::Subscription { sink_id, selectors, ..v1::Subscription::default() };
         let request = v1::CreateSubscriptionRequest {
             subscription: Some(subscription),
-            start: None,
             request_id: Client::request_id(),
         };
         let response = self.client.subscriptions().create_subscription(self.client.request(request)).await;

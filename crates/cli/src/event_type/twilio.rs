@@ -40,8 +40,8 @@ pub(super) async fn load(session: &Session) -> Result<(), Failure> {
 
 async fn create_schema(client: &Client, known: &KnownSchema) -> Result<(), Status> {
     let (id, document) = (|| known.id.clone(), || known.document.get().to_owned());
-    let schema = Some(v1::Schema { id: id(), ..Default::default() });
-    let request = v1::CreateSchemaRequest { schema, document: document(), ..Default::default() };
+    let schema = Some(v1::Schema { id: id(), document: document(), ..Default::default() });
+    let request = v1::CreateSchemaRequest { schema, ..Default::default() };
     or_existing(client.schemas().create_schema(client.request(request)).await)?;
     let stored = client.schemas().get_schema(client.request(v1::GetSchemaRequest { id: id() })).await?;
     for _ in stored.into_inner().schema.unwrap_or_default().latest_version..known.versions {

@@ -4,28 +4,34 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
+    sync::Arc,
 };
 
-use bytes::Bytes;
+use axum::{
+    body::Body,
+    extract::State,
+    response::{IntoResponse, Response},
+};
 use fanfare_control::{Delivery, event_json};
 use fanfare_ingest::{EventPage, ReadQuery, StoredEvent};
 use fanfare_model::{Offset, StartAt, Timestamp};
 use futures_util::{StreamExt, stream};
-use http::{HeaderValue, Response, header, request::Parts};
-use http_body_util::StreamBody;
-use hyper::body::Frame;
-use tonic::body::Body as TonicBody;
+use http::{header, request::Parts};
 use url::form_urlencoded;
 
-use super::{EventGateway, answer};
+use super::EventGateway;
 use crate::{auth::StreamCaller, problem::Problem};
 
 /// The gRPC method with the same effect, whose permission is needed.
 const METHOD: &str = "/fanfare.v1.ReaderService/ReadEvents";
 
-pub(super) async fn read(gateway: &EventGateway, parts: &Parts) -> Result<Response<TonicBody>, Problem> {
-    let StreamCaller { tenant, key_end } = gateway.gate.stream_caller_of(METHOD, &parts.headers).await?;
-    let query = query(parts)?;
+pub(super) async fn read(
+    State(gateway): State<Arc<EventGateway>>,
+    parts: Parts,
+) -> Result<Response, Problem> {
+    let StreamCaller { tenant, key_end } =
+        gateway.gate.admit(METHOD, &parts.headers).await?.stream_caller()?;
+    let query = query(&parts)?;
     for name in &query.types {
         gateway.control.event_type(tenant, name)?;
     }
@@ -42,11 +48,8 @@ pub(super) async fn read(gateway: &EventGateway, parts: &Parts) -> Result<Respon
             Err(problem) => (problem_message(&problem) + "\n", None),
         })
     });
-    let frames = messages.map(|text| Ok::<_, Infallible>(Frame::data(Bytes::from(text))));
-    let mut response = Response::new(TonicBody::new(StreamBody::new(frames)));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(response)
+    let headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-store")];
+    Ok((headers, Body::from_stream(messages.map(Ok::<_, Infallible>))).into_response())
 }
 
 fn query(parts: &Parts) -> Result<ReadQuery, Problem> {
@@ -126,5 +129,5 @@ fn id_line(next: &BTreeMap<u16, Offset>) -> String {
 }
 
 fn problem_message(problem: &Problem) -> String {
-    format!("event: problem\ndata: {}\n", answer::document(problem))
+    format!("event: problem\ndata: {}\n", problem.to_json())
 }

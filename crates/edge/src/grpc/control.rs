@@ -11,13 +11,13 @@ mod schemas;
 mod sinks;
 mod stats;
 mod subscriptions;
-mod update_mask;
 
-use fanfare_control::{Control, Tenant};
+use fanfare_api::{ApiMessage, UpdateMask};
+use fanfare_control::{Control, FieldViolation, Tenant};
+use prost_types::FieldMask;
 use tonic::{Request, Status};
 
 pub(super) use self::activity::ActivityLogs;
-use self::repeatable::Repeatable;
 use crate::{auth, problem::Problem};
 
 /// Implements every control service. Cheap to clone.
@@ -32,11 +32,31 @@ impl ControlServices {
     }
 
     /// The control that carries out `message` once, however often it comes with its request id.
-    fn once<M: Repeatable>(&self, tenant: Tenant, message: &M) -> Control {
-        match message.request() {
+    fn once(&self, tenant: Tenant, message: &impl ApiMessage) -> Control {
+        match repeatable::request_id(message) {
             Some(request) => self.control.for_request(tenant, request),
             None => self.control.clone(),
         }
+    }
+}
+
+/// The resource and the mask of an update request.
+struct Update<M> {
+    /// The name of the request field that holds the resource.
+    field: &'static str,
+    given: M,
+    mask: UpdateMask<M>,
+}
+
+impl<M: ApiMessage> Update<M> {
+    fn new(field: &'static str, given: Option<M>, mask: Option<FieldMask>) -> Result<Self, Problem> {
+        Ok(Self { field, mask: UpdateMask::new(mask)?, given: required(field, given)? })
+    }
+
+    /// Returns `stored` with the update applied.
+    fn apply(&self, stored: &M) -> Result<M, FieldViolation> {
+        let merged = self.mask.apply(stored, &self.given);
+        merged.map_err(|error| FieldViolation::new(format!("{}.{}", self.field, error.field), error.problem))
     }
 }
 

@@ -9,8 +9,6 @@ use tonic_health::pb::{
     HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus, health_server::Health,
 };
 
-use crate::permission;
-
 /// The one service that a node without room for events cannot offer.
 const PUBLISHER: &str = "fanfare.v1.PublisherService";
 
@@ -43,7 +41,7 @@ impl Readiness {
 }
 
 fn is_known(service: &str) -> bool {
-    service.is_empty() || permission::serves(service)
+    service.is_empty() || fanfare_api::methods().any(|method| method.parent_service().full_name() == service)
 }
 
 #[tonic::async_trait]

@@ -1,6 +1,6 @@
 //! Problems in gRPC: a status with google.rpc details, of a call or of one event in a response.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use prost::Message;
 use tonic::Status;
@@ -42,7 +42,11 @@ impl From<Problem> for Status {
         if let Some(after) = retry_after(row.retry) {
             details.set_retry_info(Some(after));
         }
-        Status::with_error_details(row.code, cut(problem.message(), MESSAGE_BYTES_MAX), details)
+        let mut status =
+            Status::with_error_details(row.code, cut(problem.message(), MESSAGE_BYTES_MAX), details);
+        // The JSON API calls the services in process and recovers the problem from here.
+        status.set_source(Arc::new(problem));
+        status
     }
 }
 

@@ -18,9 +18,10 @@ use fanfare_model::AccountId;
 use hyper::body::{Body, Frame};
 use parking_lot::Mutex;
 use tokio::time::{Sleep, sleep};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::overloaded;
+use crate::problem::{Condition, Problem};
 
 /// A request that is not received whole in this time is given up, and its memory with it.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -57,6 +58,15 @@ impl ReceiveBudget {
 }
 
 impl BudgetShare {
+    /// Reserves `bytes` more.
+    ///
+    /// # Errors
+    /// If that would exceed the node's budget or the caller's share of it.
+    pub(super) fn reserve(&self, bytes: usize) -> Result<(), Problem> {
+        let message = "too much request data is in flight on this node or for this account: retry after the given delay";
+        if self.try_take(bytes) { Ok(()) } else { Err(overloaded(message)) }
+    }
+
     /// Takes `bytes` more; false if the budget has no room for them.
     fn try_take(&self, bytes: usize) -> bool {
         self.0.lock().try_grow(bytes)
@@ -101,12 +111,7 @@ impl<B> LimitedBody<B> {
     }
 
     fn count(&mut self, data: &Bytes) -> Result<(), Status> {
-        if !self.share.try_take(data.len()) {
-            return Err(overloaded(
-                "the node is receiving as much as it can hold, or can hold of one account: retry after the time given",
-            )
-            .into());
-        }
+        self.share.reserve(data.len())?;
         if self.kind == BodyKind::Document {
             return Ok(());
         }
@@ -148,7 +153,9 @@ where
             ready!(self.poll_timeout(context));
             let seconds = self.receive_timeout.as_secs();
             let message = format!("the request did not arrive within {seconds} s: send it again");
-            return Poll::Ready(Some(Err(Status::new(Code::DeadlineExceeded, message).into())));
+            return Poll::Ready(Some(Err(
+                Status::from(Problem::new(Condition::RequestTimeout, message)).into()
+            )));
         };
         Poll::Ready(match frame {
             Some(Ok(frame)) => match frame.data_ref().map_or(Ok(()), |data| self.count(data)) {
@@ -228,6 +235,7 @@ mod tests {
     use http_body_util::{BodyExt, StreamBody};
     use tokio::{sync::mpsc, time::timeout};
     use tokio_stream::wrappers::ReceiverStream;
+    use tonic::Code;
 
     use super::*;
 

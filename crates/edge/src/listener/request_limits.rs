@@ -10,12 +10,13 @@ use std::{
     task::{Context, Poll},
 };
 
+use axum::{Router, body::Body as AxumBody};
 use bytes::Bytes;
 use fanfare_fairness::{FairLimiter, FairPermit};
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, request::Parts};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use tonic::{Code, Status, body::Body as TonicBody, service::Routes};
+use tonic::Code;
 use tower::Service;
 
 use super::{
@@ -24,7 +25,11 @@ use super::{
     connection_limits::ConnectionPermit,
     overloaded,
 };
-use crate::{auth::Identify, cloud_events, problem::Problem, rest};
+use crate::{
+    auth::Identify,
+    body::{ReserveMemory, is_grpc},
+    problem::Problem,
+};
 
 /// The one method that clients stream requests to.
 pub(super) const STREAMING_CALL: &str = "/fanfare.v1.PublisherService/PublishStream";
@@ -59,17 +64,19 @@ impl CallLimits {
     }
 }
 
-/// The services of the public port, and who calls them.
+/// The application behind the listener.
+#[derive(Clone)]
 pub(crate) struct Served {
-    pub(crate) routes: Routes,
+    pub(crate) router: Router,
     pub(crate) identify: Identify,
+    /// Builds the response to a request that exceeds a limit.
+    pub(crate) reject: fn(&Parts, Problem) -> Response<AxumBody>,
 }
 
 /// Routes and limits that all connections share.
 #[derive(Clone)]
 pub(super) struct SharedRoutes {
-    routes: Routes,
-    identify: Identify,
+    served: Served,
     tenants: CallLimits,
     open: CallLimits,
 }
@@ -77,8 +84,8 @@ pub(super) struct SharedRoutes {
 impl SharedRoutes {
     pub(super) fn new(served: Served, limits: &ListenerLimits) -> Self {
         Self {
-            routes: served.routes.prepare(),
-            identify: served.identify,
+            // Otherwise axum converts each handler into a service again for every request.
+            served: Served { router: served.router.with_state(()), ..served },
             tenants: CallLimits::new(limits.requests_max, limits.arriving_bytes_max),
             open: CallLimits::of_one(OPEN_REQUESTS_MAX, OPEN_BYTES_MAX),
         }
@@ -132,7 +139,7 @@ impl LimitedRoutes {
     /// # Errors
     /// If the caller's account has its share of the connections without this one.
     fn caller(&self, headers: &HeaderMap) -> Result<Caller, Problem> {
-        let Some(account) = (self.shared.identify)(headers) else { return Ok(None) };
+        let Some(account) = (self.shared.served.identify)(headers) else { return Ok(None) };
         if self.connection.belongs_to(account) {
             return Ok(Some(account));
         }
@@ -149,13 +156,14 @@ impl hyper::service::Service<Request<Incoming>> for LimitedRoutes {
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         self.activity.note_call();
-        let path = request.uri().path();
+        let (mut parts, body) = request.into_parts();
+        let path = parts.uri.path();
         let (limits, mut running) = match path {
             CHECK_CALL => (&self.checks, None),
             _ if path.starts_with(OPEN_CALLS) => (&self.shared.open, None),
             _ => (&self.shared.tenants, Some(RunningCall::begin(self.activity.clone()))),
         };
-        let caller = if running.is_some() { self.caller(request.headers()) } else { Ok(None) };
+        let caller = if running.is_some() { self.caller(&parts.headers) } else { Ok(None) };
         let permitted = caller.and_then(|caller| {
             let permit = limits.permits.try_acquire(caller, 1).ok_or_else(|| {
                 overloaded("the node serves as many calls as it can, or as it can of one account: retry after the time given")
@@ -165,26 +173,25 @@ impl hyper::service::Service<Request<Incoming>> for LimitedRoutes {
         let (permit, share) = match permitted {
             Ok(permitted) => permitted,
             Err(problem) => {
-                let response: Response<TonicBody> = match path {
-                    cloud_events::PATH => cloud_events::refusal(&problem),
-                    _ if rest::serves(path) => rest::refusal(problem),
-                    _ => Status::from(problem).into_http(),
-                };
+                let response = (self.shared.served.reject)(&parts, problem);
                 return Box::pin(async {
                     Ok(response.map(|body| LimitedResponse { body, _open: (running, None) }))
                 });
             }
         };
         let kind = match path {
+            _ if !is_grpc(&parts.headers) => BodyKind::Document,
             STREAMING_CALL => BodyKind::Messages,
-            cloud_events::PATH => BodyKind::Document,
-            _ if rest::serves(path) => BodyKind::Document,
             _ => BodyKind::Message,
         };
-        let body_share = share.clone();
-        let mut routes = self.shared.routes.clone();
+        if kind == BodyKind::Document {
+            let share = share.clone();
+            parts.extensions.insert(ReserveMemory(Arc::new(move |bytes| share.reserve(bytes))));
+        }
+        let request = Request::from_parts(parts, LimitedBody::new(body, share.clone(), kind));
+        let mut router = self.shared.served.router.clone();
         Box::pin(async move {
-            let answer = routes.call(request.map(|body| LimitedBody::new(body, body_share, kind))).await;
+            let answer = router.call(request).await;
             drop(share);
             answer.map(|response| {
                 if let Some(running) = running.as_mut().filter(|_| lacks_key(&response)) {
@@ -196,7 +203,7 @@ impl hyper::service::Service<Request<Incoming>> for LimitedRoutes {
     }
 }
 
-fn lacks_key(response: &Response<TonicBody>) -> bool {
+fn lacks_key(response: &Response<AxumBody>) -> bool {
     let code = response.headers().get("grpc-status");
     let is_unauthenticated = |code: &HeaderValue| Code::from_bytes(code.as_bytes()) == Code::Unauthenticated;
     response.status() == StatusCode::UNAUTHORIZED || code.is_some_and(is_unauthenticated)
@@ -226,18 +233,18 @@ impl Drop for RunningCall {
 
 /// The body of a response; its call holds its permit until the body is sent.
 pub(super) struct LimitedResponse {
-    body: TonicBody,
+    body: AxumBody,
     _open: (Option<RunningCall>, Option<FairPermit<Caller>>),
 }
 
 impl Body for LimitedResponse {
     type Data = Bytes;
-    type Error = Status;
+    type Error = axum::Error;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         Pin::new(&mut self.body).poll_frame(context)
     }
 

@@ -122,7 +122,12 @@ impl Listener {
             Some(AccountId::from_bytes([number; 16]))
         });
         let port = PublicPort { listener: socket, certificate };
-        tasks.spawn(serve(port, Served { routes, identify }, limits, stop.clone()));
+        tasks.spawn(serve(
+            port,
+            Served { router: routes.into_axum_router(), identify, reject: crate::router::reject },
+            limits,
+            stop.clone(),
+        ));
         Self { address, service, stop, tasks }
     }
 

@@ -11,6 +11,10 @@ pub enum Condition {
     KeyInvalid,
     PermissionDenied,
 
+    RouteUnknown,
+    MethodNotAllowed,
+    MediaTypeUnsupported,
+    RequestTimeout,
     RequestInvalid,
     RequestMalformed,
     RequestTooLarge,
@@ -40,6 +44,7 @@ pub enum Condition {
     NoLeader,
     PartitionStopped,
     PartitionDamaged,
+    Internal,
 
     /// `kind` is a noun of the API.
     Unknown {
@@ -110,6 +115,10 @@ impl Condition {
             Self::KeyInvalid => fixed("KEY_INVALID", Unauthenticated, 401, NEVER),
             Self::PermissionDenied => fixed("PERMISSION_DENIED", Code::PermissionDenied, 403, NEVER),
 
+            Self::RouteUnknown => fixed("ROUTE_UNKNOWN", Code::Unimplemented, 404, NEVER),
+            Self::MethodNotAllowed => fixed("METHOD_NOT_ALLOWED", Code::Unimplemented, 405, NEVER),
+            Self::MediaTypeUnsupported => fixed("MEDIA_TYPE_UNSUPPORTED", InvalidArgument, 415, NEVER),
+            Self::RequestTimeout => fixed("REQUEST_TIMEOUT", DeadlineExceeded, 408, NEVER),
             Self::RequestInvalid => fixed("REQUEST_INVALID", InvalidArgument, 400, NEVER),
             Self::RequestMalformed => fixed("REQUEST_MALFORMED", InvalidArgument, 400, NEVER),
             Self::RequestTooLarge => fixed("REQUEST_TOO_LARGE", InvalidArgument, 413, NEVER),
@@ -138,15 +147,16 @@ impl Condition {
             Self::NoLeader => fixed("NO_LEADER", Unavailable, 503, SOON),
             Self::PartitionStopped => fixed("PARTITION_STOPPED", Unavailable, 503, NEVER),
             Self::PartitionDamaged => fixed("PARTITION_DAMAGED", DataLoss, 500, NEVER),
+            Self::Internal => fixed("INTERNAL", Code::Internal, 500, NEVER),
 
             Self::Unknown { kind } => of_kind(kind, "UNKNOWN", NotFound, 404),
             Self::Exists { kind } => of_kind(kind, "EXISTS", AlreadyExists, 409),
-            Self::InUse { kind } => of_kind(kind, "IN_USE", FailedPrecondition, 400),
+            Self::InUse { kind } => of_kind(kind, "IN_USE", FailedPrecondition, 409),
             // A limit is not a rate: the same request is refused until something is deleted.
-            Self::Limit { kind } => of_kind(kind, "LIMIT", ResourceExhausted, 400),
-            Self::LastOperatorKey => fixed("LAST_OPERATOR_KEY", FailedPrecondition, 400, NEVER),
-            Self::LastUndrainedNode => fixed("LAST_UNDRAINED_NODE", FailedPrecondition, 400, NEVER),
-            Self::NodeNotReady => fixed("NODE_NOT_READY", FailedPrecondition, 400, NEVER),
+            Self::Limit { kind } => of_kind(kind, "LIMIT", ResourceExhausted, 409),
+            Self::LastOperatorKey => fixed("LAST_OPERATOR_KEY", FailedPrecondition, 409, NEVER),
+            Self::LastUndrainedNode => fixed("LAST_UNDRAINED_NODE", FailedPrecondition, 409, NEVER),
+            Self::NodeNotReady => fixed("NODE_NOT_READY", FailedPrecondition, 409, NEVER),
             Self::EtagMismatch => fixed("ETAG_MISMATCH", Aborted, 412, NEVER),
             Self::RequestIdReused => fixed("REQUEST_ID_REUSED", AlreadyExists, 409, NEVER),
             Self::ChangeOutcomeUnknown => fixed("OUTCOME_UNKNOWN", DeadlineExceeded, 504, NEVER),
@@ -166,13 +176,18 @@ impl Condition {
     fn twilio_code(&self) -> Option<u32> {
         match self {
             Self::KeyMissing | Self::KeyInvalid | Self::PermissionDenied => Some(20003),
-            Self::RequestInvalid | Self::RequestMalformed | Self::RequestTooLarge => Some(20001),
+            Self::RequestInvalid
+            | Self::RequestMalformed
+            | Self::RequestTooLarge
+            | Self::RequestTimeout
+            | Self::MediaTypeUnsupported => Some(20001),
+            Self::MethodNotAllowed => Some(20004),
             Self::PageTokenInvalid => Some(91002),
             Self::Overloaded => Some(20429),
             Self::Unknown { kind: "sink" } => Some(91001),
             Self::Unknown { kind: "subscription" } => Some(91102),
             Self::Unknown { kind: "event type" } => Some(91104),
-            Self::Unknown { .. } => Some(20404),
+            Self::Unknown { .. } | Self::RouteUnknown => Some(20404),
             Self::Limit { kind: "sinks" } => Some(91003),
             Self::Limit { kind: "subscriptions" } => Some(91101),
             Self::InUse { kind: "sink" } => Some(91007),
@@ -206,6 +221,11 @@ mod tests {
         Condition::KeyMissing,
         Condition::KeyInvalid,
         Condition::PermissionDenied,
+        Condition::RouteUnknown,
+        Condition::MethodNotAllowed,
+        Condition::MediaTypeUnsupported,
+        Condition::RequestTimeout,
+        Condition::Internal,
         Condition::RequestInvalid,
         Condition::RequestMalformed,
         Condition::RequestTooLarge,
@@ -256,7 +276,8 @@ mod tests {
         for condition in ALL {
             let Row { code, http_status, retry, .. } = condition.row();
             let is_callers_fault = match code {
-                Code::Unavailable | Code::DeadlineExceeded | Code::DataLoss => false,
+                Code::Unavailable | Code::DataLoss | Code::Internal => false,
+                Code::DeadlineExceeded => *condition == Condition::RequestTimeout,
                 Code::ResourceExhausted => *condition != Condition::DiskFull,
                 _ => true,
             };
@@ -291,8 +312,8 @@ mod tests {
             (Condition::PageTokenInvalid, 400, 91002),
             (Condition::SinkInvalid, 400, 91000),
             (Condition::Unknown { kind: "sink" }, 404, 91001),
-            (Condition::Limit { kind: "sinks" }, 400, 91003),
-            (Condition::InUse { kind: "sink" }, 400, 91007),
+            (Condition::Limit { kind: "sinks" }, 409, 91003),
+            (Condition::InUse { kind: "sink" }, 409, 91007),
             (Condition::Unknown { kind: "subscription" }, 404, 91102),
             (Condition::Unknown { kind: "event type" }, 404, 91104),
             (Condition::Unknown { kind: "schema" }, 404, 20404),

@@ -90,7 +90,7 @@ async fn a_batch_tells_every_outcome_and_may_be_sent_again() {
     let event = |id: &str, event_type: &str| json!({ "specversion": "1.0", "id": id, "source": "/shop", "type": event_type, "data_base64": "AAE=" });
     let batch = json!([event("a", "paid"), event("b", "unknown"), event("c", "paid")]).to_string();
     let (status, answer) = post(&node, &caller.key, &[BATCH], batch).await;
-    assert_eq!((status, &answer["title"]), (StatusCode::NOT_FOUND, &json!("EVENT_TYPE_UNKNOWN")));
+    assert_eq!((status, &answer["reason"]), (StatusCode::NOT_FOUND, &json!("EVENT_TYPE_UNKNOWN")));
     let results = answer["results"].as_array().unwrap();
     assert_eq!((&results[0]["offset"], &results[2]["offset"]), (&json!(0), &json!(1)));
     assert_eq!(results[1]["errors"][0]["field"], "type");
@@ -113,12 +113,12 @@ async fn a_wrong_request_is_told_its_field_and_stores_nothing() {
         event.to_string()
     };
     let structured = [
-        (with("id", json!(7)), "event.id"),
+        (with("id", json!(7)), "id"),
         (with("id", json!("")), "id"),
-        (with("time", json!("yesterday")), "event.time"),
-        (with("n", json!(1.5)), "event.n"),
-        (with("list", json!([1])), "event.list"),
-        (with("data_base64", json!("?")), "event.data_base64"),
+        (with("time", json!("yesterday")), "time"),
+        (with("n", json!(1.5)), "n"),
+        (with("list", json!([1])), "list"),
+        (with("data_base64", json!("?")), "data_base64"),
         (with("Upper", json!("x")), r#"attributes["Upper"]"#),
     ];
     for (body, field) in structured {
@@ -131,19 +131,20 @@ async fn a_wrong_request_is_told_its_field_and_stores_nothing() {
     }
     let json = ("content-type", "application/json");
     let others = [
-        (vec![STRUCTURED], "{", 400, "REQUEST_MALFORMED"),
-        (vec![BATCH], "{}", 400, "REQUEST_MALFORMED"),
+        (vec![STRUCTURED], "{", 400, "REQUEST_INVALID"),
+        (vec![BATCH], "{}", 400, "REQUEST_INVALID"),
         (vec![json], "{}", 400, "REQUEST_INVALID"),
-        (vec![("content-type", "application/cloudevents+avro")], "{}", 400, "REQUEST_INVALID"),
-        (vec![STRUCTURED, ("content-encoding", "gzip")], "{}", 400, "REQUEST_INVALID"),
+        (vec![("content-type", "application/cloudevents+avro")], "{}", 415, "MEDIA_TYPE_UNSUPPORTED"),
+        (vec![STRUCTURED, ("content-encoding", "gzip")], "{}", 400, "REQUEST_MALFORMED"),
+        (vec![STRUCTURED, ("content-encoding", "br")], "{}", 415, "MEDIA_TYPE_UNSUPPORTED"),
     ];
-    for (headers, body, status, title) in others {
+    for (headers, body, status, reason) in others {
         let answer = post(&node, &caller.key, &headers, body).await;
-        assert_eq!((answer.0.as_u16(), &answer.1["title"]), (status, &json!(title)), "{headers:?}");
+        assert_eq!((answer.0.as_u16(), &answer.1["reason"]), (status, &json!(reason)), "{headers:?}");
     }
     let large = with("data", json!("x".repeat(LIMITS.request_bytes_max)));
     let (status, answer) = post(&node, &caller.key, &[STRUCTURED], large).await;
-    assert_eq!((status, &answer["title"]), (StatusCode::PAYLOAD_TOO_LARGE, &json!("REQUEST_TOO_LARGE")));
+    assert_eq!((status, &answer["reason"]), (StatusCode::PAYLOAD_TOO_LARGE, &json!("REQUEST_TOO_LARGE")));
     let reader = new_key(&node.catalog, caller.tenant.account(), fanfare_catalog::Role::Reader).await;
     for (key, status) in [("nonsense", StatusCode::UNAUTHORIZED), (&reader, StatusCode::FORBIDDEN)] {
         assert_eq!(post(&node, key, &[STRUCTURED], with("data", json!(1))).await.0, status);

@@ -103,13 +103,13 @@ async fn connect(node: SocketAddr, key: &Secret) -> anyhow::Result<Client> {
 async fn register_type(client: &Client) -> Result<(), Status> {
     let mut schemas = client.schemas();
     if missing(schemas.get_schema(GetSchemaRequest { id: SCHEMA_ID.into() }).await)? {
-        let schema =
-            Schema { id: SCHEMA_ID.into(), description: "A paid order.".into(), ..Schema::default() };
-        let request = CreateSchemaRequest {
-            schema: Some(schema),
+        let schema = Schema {
+            id: SCHEMA_ID.into(),
+            description: "A paid order.".into(),
             document: SCHEMA.into(),
-            request_id: Client::request_id(),
+            ..Schema::default()
         };
+        let request = CreateSchemaRequest { schema: Some(schema), request_id: Client::request_id() };
         schemas.create_schema(request).await?;
     }
     let mut types = client.event_types();
@@ -170,11 +170,8 @@ async fn register_subscription(client: &Client, sink_id: String) -> Result<Strin
     let selectors = vec![Selector { r#type: EVENT_TYPE.into(), version: Some(Version::SchemaVersion(1)) }];
     let subscription =
         Subscription { description: DESCRIPTION.into(), sink_id, selectors, ..Subscription::default() };
-    let request = CreateSubscriptionRequest {
-        subscription: Some(subscription),
-        start: None,
-        request_id: Client::request_id(),
-    };
+    let request =
+        CreateSubscriptionRequest { subscription: Some(subscription), request_id: Client::request_id() };
     let created = subscriptions.create_subscription(request).await?.into_inner();
     Ok(created.subscription.unwrap_or_default().id)
 }

@@ -4,21 +4,8 @@ use fanfare_control::{Account, AccountLimits, LimitsView, OwnLimits};
 use fanfare_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::{ControlServices, open, required, update_mask::UpdateMask};
+use super::{ControlServices, Update, open, required};
 use crate::{grpc::time::to_api, page::PagedList, problem::Problem};
-
-/// Fields that an update of limits may name.
-const LIMITS: [&str; 9] = [
-    "sinks_max",
-    "subscriptions_max",
-    "event_types_max",
-    "schemas_max",
-    "schema_documents_bytes_max",
-    "events_per_second_max",
-    "bytes_per_second_max",
-    "retained_bytes_max",
-    "subaccounts_max",
-];
 
 #[tonic::async_trait]
 impl v1::account_service_server::AccountService for ControlServices {
@@ -81,31 +68,27 @@ impl v1::account_service_server::AccountService for ControlServices {
         request: Request<v1::UpdateAccountLimitsRequest>,
     ) -> Result<Response<v1::UpdateAccountLimitsResponse>, Status> {
         let (tenant, v1::UpdateAccountLimitsRequest { account_id, limits, update_mask }) = open(request)?;
-        let mask = UpdateMask::read(update_mask, &LIMITS)?;
-        let given = required("limits", limits)?;
-        let updated = self
-            .control
-            .update_account_limits(tenant, &account_id, |stored| merged(&mask, stored, given))
-            .await;
+        let update = Update::new("limits", limits, update_mask)?;
+        let change = |stored| update.apply(&limits_message(stored)).map(own_limits);
+        let updated = self.control.update_account_limits(tenant, &account_id, change).await;
         let LimitsView { limits, own } = updated.map_err(Problem::from)?;
         let (limits, own) = (limits_message(limits.into()), limits_message(own));
         Ok(Response::new(v1::UpdateAccountLimitsResponse { limits: Some(limits), own: Some(own) }))
     }
 }
 
-/// `stored` with the fields of `given` that the mask covers.
-fn merged(mask: &UpdateMask, mut stored: OwnLimits, given: v1::AccountLimits) -> OwnLimits {
-    mask.assign("sinks_max", &mut stored.sinks_max, given.sinks_max);
-    mask.assign("subscriptions_max", &mut stored.subscriptions_max, given.subscriptions_max);
-    mask.assign("event_types_max", &mut stored.event_types_max, given.event_types_max);
-    mask.assign("schemas_max", &mut stored.schemas_max, given.schemas_max);
-    let bytes = &mut stored.schema_documents_bytes_max;
-    mask.assign("schema_documents_bytes_max", bytes, given.schema_documents_bytes_max);
-    mask.assign("events_per_second_max", &mut stored.events_per_second_max, given.events_per_second_max);
-    mask.assign("bytes_per_second_max", &mut stored.bytes_per_second_max, given.bytes_per_second_max);
-    mask.assign("retained_bytes_max", &mut stored.retained_bytes_max, given.retained_bytes_max);
-    mask.assign("subaccounts_max", &mut stored.subaccounts_max, given.subaccounts_max);
-    stored
+fn own_limits(limits: v1::AccountLimits) -> OwnLimits {
+    OwnLimits {
+        sinks_max: limits.sinks_max,
+        subscriptions_max: limits.subscriptions_max,
+        event_types_max: limits.event_types_max,
+        schemas_max: limits.schemas_max,
+        schema_documents_bytes_max: limits.schema_documents_bytes_max,
+        events_per_second_max: limits.events_per_second_max,
+        bytes_per_second_max: limits.bytes_per_second_max,
+        retained_bytes_max: limits.retained_bytes_max,
+        subaccounts_max: limits.subaccounts_max,
+    }
 }
 
 fn limits_message(limits: OwnLimits) -> v1::AccountLimits {

@@ -19,8 +19,9 @@ impl v1::api_key_service_server::ApiKeyService for ControlServices {
     ) -> Result<Response<v1::CreateApiKeyResponse>, Status> {
         let (tenant, request) = open(request)?;
         let control = self.once(tenant, &request);
-        let settings = settings(required("api_key", request.api_key)?)?;
-        let created = control.create_api_key(tenant, &request.account_id, settings).await;
+        let given = required("api_key", request.api_key)?;
+        let account_id = given.account_id.clone();
+        let created = control.create_api_key(tenant, &account_id, settings(given)?).await;
         let created = created.map_err(Problem::from)?;
         let (api_key, secret) = (Some(to_message(&created.key)), secret(&created));
         Ok(Response::new(v1::CreateApiKeyResponse { api_key, secret }))

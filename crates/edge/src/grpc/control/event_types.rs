@@ -4,11 +4,8 @@ use fanfare_control::{EventType, EventTypeSettings, EventTypeStatus, FieldViolat
 use fanfare_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::{ControlServices, open, present, required, update_mask::UpdateMask};
+use super::{ControlServices, Update, open, present, required};
 use crate::{grpc::time::to_api, page::PagedList, problem::Problem};
-
-/// Paths that an update may name.
-const FIELDS: [&str; 5] = ["description", "schema_id", "status", "system", "sink_kinds"];
 
 #[tonic::async_trait]
 impl v1::event_type_service_server::EventTypeService for ControlServices {
@@ -51,10 +48,10 @@ impl v1::event_type_service_server::EventTypeService for ControlServices {
         request: Request<v1::UpdateEventTypeRequest>,
     ) -> Result<Response<v1::UpdateEventTypeResponse>, Status> {
         let (tenant, request) = open(request)?;
-        let mask = UpdateMask::read(request.update_mask, &FIELDS)?;
-        let given = required("event_type", request.event_type)?;
-        let change = |stored: &EventType| settings(merged(&mask, to_message(tenant, stored), given.clone()));
-        let updated = self.control.update_event_type(tenant, &given.name, &given.etag, change).await;
+        let update = Update::new("event_type", request.event_type, request.update_mask)?;
+        let change = |stored: &EventType| settings(update.apply(&to_message(tenant, stored))?);
+        let updated =
+            self.control.update_event_type(tenant, &update.given.name, &update.given.etag, change).await;
         let event_type = Some(to_message(tenant, &*updated.map_err(Problem::from)?));
         Ok(Response::new(v1::UpdateEventTypeResponse { event_type }))
     }
@@ -68,16 +65,6 @@ impl v1::event_type_service_server::EventTypeService for ControlServices {
         self.control.delete_event_type(tenant, &name, &etag).await.map_err(Problem::from)?;
         Ok(Response::new(v1::DeleteEventTypeResponse {}))
     }
-}
-
-/// `stored` with the fields of `given` that the mask covers.
-fn merged(mask: &UpdateMask, mut stored: v1::EventType, given: v1::EventType) -> v1::EventType {
-    mask.assign("description", &mut stored.description, given.description);
-    mask.assign("schema_id", &mut stored.schema_id, given.schema_id);
-    mask.assign("status", &mut stored.status, given.status);
-    mask.assign("system", &mut stored.system, given.system);
-    mask.assign("sink_kinds", &mut stored.sink_kinds, given.sink_kinds);
-    stored
 }
 
 fn settings(event_type: v1::EventType) -> Result<EventTypeSettings, FieldViolation> {

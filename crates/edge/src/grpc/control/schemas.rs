@@ -1,16 +1,14 @@
 //! `fanfare.v1.SchemaService`.
 
 use fanfare_control::{
-    Compatibility, NewSchema, Resource, Schema, SchemaSettings, Tenant, VersionedSchema, dataschema_uri,
+    Compatibility, FieldViolation, NewSchema, Resource, Schema, SchemaSettings, Tenant, VersionedSchema,
+    dataschema_uri,
 };
 use fanfare_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::{ControlServices, open, required, update_mask::UpdateMask};
+use super::{ControlServices, Update, open, required};
 use crate::{grpc::time::to_api, page::PagedList, problem::Problem};
-
-/// Paths that an update may name.
-const FIELDS: [&str; 2] = ["description", "compatibility"];
 
 #[tonic::async_trait]
 impl v1::schema_service_server::SchemaService for ControlServices {
@@ -20,11 +18,9 @@ impl v1::schema_service_server::SchemaService for ControlServices {
     ) -> Result<Response<v1::CreateSchemaResponse>, Status> {
         let (tenant, request) = open(request)?;
         let control = self.once(tenant, &request);
-        let v1::CreateSchemaRequest { schema, document, .. } = request;
-        let given = required("schema", schema)?;
-        let compatibility = compatibility(&given)?;
-        let v1::Schema { id, description, .. } = given;
-        let settings = SchemaSettings { description, compatibility };
+        let given = required("schema", request.schema)?;
+        let settings = settings(&given).map_err(Problem::from)?;
+        let v1::Schema { id, document, .. } = given;
         let created = control.create_schema(tenant, NewSchema { id, settings, document }).await;
         let schema = Some(to_message(tenant, &*created.map_err(Problem::from)?));
         Ok(Response::new(v1::CreateSchemaResponse { schema }))
@@ -97,18 +93,9 @@ impl v1::schema_service_server::SchemaService for ControlServices {
         request: Request<v1::UpdateSchemaRequest>,
     ) -> Result<Response<v1::UpdateSchemaResponse>, Status> {
         let (tenant, request) = open(request)?;
-        let mask = UpdateMask::read(request.update_mask, &FIELDS)?;
-        let given = required("schema", request.schema)?;
-        compatibility(&given)?;
-        let v1::Schema { id, description, etag, .. } = given.clone();
-        let change = |stored: &Schema| {
-            let mut changed = to_message(tenant, stored);
-            mask.assign("description", &mut changed.description, description.clone());
-            mask.assign("compatibility", &mut changed.compatibility, given.compatibility);
-            let compatibility = compatibility(&changed).expect("both were read before");
-            SchemaSettings { description: changed.description, compatibility }
-        };
-        let updated = self.control.update_schema(tenant, &id, &etag, change).await;
+        let update = Update::new("schema", request.schema, request.update_mask)?;
+        let change = |stored: &Schema| settings(&update.apply(&to_message(tenant, stored))?);
+        let updated = self.control.update_schema(tenant, &update.given.id, &update.given.etag, change).await;
         let schema = Some(to_message(tenant, &*updated.map_err(Problem::from)?));
         Ok(Response::new(v1::UpdateSchemaResponse { schema }))
     }
@@ -128,6 +115,7 @@ fn to_message(tenant: Tenant, schema: &Schema) -> v1::Schema {
     v1::Schema {
         id: schema.id.clone(),
         description: schema.description.clone(),
+        document: String::new(),
         latest_version: schema.latest_version(),
         create_time: Some(to_api(schema.created)),
         etag: schema.etag(),
@@ -141,14 +129,20 @@ fn to_message(tenant: Tenant, schema: &Schema) -> v1::Schema {
     }
 }
 
-fn compatibility(schema: &v1::Schema) -> Result<Compatibility, Problem> {
-    match v1::Compatibility::try_from(schema.compatibility) {
-        Ok(v1::Compatibility::Unspecified | v1::Compatibility::Backward) => Ok(Compatibility::Backward),
-        Ok(v1::Compatibility::Forward) => Ok(Compatibility::Forward),
-        Ok(v1::Compatibility::Full) => Ok(Compatibility::Full),
-        Ok(v1::Compatibility::None) => Ok(Compatibility::None),
-        Err(_) => Err(Problem::field("schema.compatibility", "is none of BACKWARD, FORWARD, FULL and NONE")),
-    }
+fn settings(schema: &v1::Schema) -> Result<SchemaSettings, FieldViolation> {
+    let compatibility = match v1::Compatibility::try_from(schema.compatibility) {
+        Ok(v1::Compatibility::Unspecified | v1::Compatibility::Backward) => Compatibility::Backward,
+        Ok(v1::Compatibility::Forward) => Compatibility::Forward,
+        Ok(v1::Compatibility::Full) => Compatibility::Full,
+        Ok(v1::Compatibility::None) => Compatibility::None,
+        Err(_) => {
+            return Err(FieldViolation::new(
+                "schema.compatibility",
+                "must be BACKWARD, FORWARD, FULL or NONE",
+            ));
+        }
+    };
+    Ok(SchemaSettings { description: schema.description.clone(), compatibility })
 }
 
 fn with_document(version: &VersionedSchema) -> v1::SchemaVersion {

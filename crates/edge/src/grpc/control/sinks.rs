@@ -11,7 +11,7 @@ use fanfare_model::{
 use fanfare_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::{ControlServices, known, open, present, required, update_mask::UpdateMask};
+use super::{ControlServices, Update, known, open, present, required};
 use crate::{
     destination,
     grpc::time::{duration_from_api, duration_ms, duration_to_api, to_api},
@@ -19,40 +19,6 @@ use crate::{
     problem::Problem,
     test_event,
 };
-
-/// Paths that an update may name.
-const FIELDS: &[&str] = &[
-    "description",
-    "webhook",
-    "webhook.destination",
-    "webhook.method",
-    "webhook.batch_events",
-    "webhook.batch_events_max",
-    "webhook.signing_secret",
-    "webhook.twilio_auth_token",
-    "webhook.sign_as_account",
-    "webhook.ca_certificates",
-    "webhook.client_certificate",
-    "webhook.client_key",
-    "webhook.headers",
-    "kinesis",
-    "kinesis.arn",
-    "kinesis.role_arn",
-    "kinesis.external_id",
-    "kinesis.endpoint_override",
-    "segment",
-    "segment.write_key",
-    "segment.user_id_pointer",
-    "segment.endpoint_override",
-    "delivery",
-    "delivery.concurrency_max",
-    "delivery.requests_per_second_max",
-    "delivery.retry_initial",
-    "delivery.retry_max",
-    "delivery.attempts_max",
-    "delivery.timeout",
-    "delivery.profile",
-];
 
 #[tonic::async_trait]
 impl v1::sink_service_server::SinkService for ControlServices {
@@ -96,16 +62,17 @@ impl v1::sink_service_server::SinkService for ControlServices {
         request: Request<v1::UpdateSinkRequest>,
     ) -> Result<Response<v1::UpdateSinkResponse>, Status> {
         let (tenant, request) = open(request)?;
-        let mask = UpdateMask::read(request.update_mask, FIELDS)?;
-        let given = required("sink", request.sink)?;
-        if is_masked(&given) {
+        let update = Update::new("sink", request.sink, request.update_mask)?;
+        let given = &update.given;
+        if is_masked(given) {
             let stored = self.control.sink(tenant, &given.id).map_err(Problem::from)?;
-            check_destination(&given, Some(&to_message(&stored)))?;
+            check_destination(given, Some(&to_message(&stored)))?;
         }
-        // Refused before a stored sink is looked at: its own durations are sound.
         settings(given.clone())?;
         let change = |stored: &Sink| {
-            settings(merged(&mask, with_secrets(stored), given.clone())).expect("durations were read before")
+            let stored = with_secrets(stored);
+            let merged = restore_hidden_values(update.apply(&stored)?, &stored, given);
+            Ok(settings(merged).expect("both the stored and the given values are valid"))
         };
         let updated = self.control.update_sink(tenant, &given.id, &given.etag, change).await;
         Ok(Response::new(v1::UpdateSinkResponse {
@@ -163,93 +130,24 @@ fn check_destination(given: &v1::Sink, shown: Option<&v1::Sink>) -> Result<(), P
     Err(Problem::field("sink.webhook.destination", problem))
 }
 
-/// `stored` with the fields of `given` that the mask covers. A given kind that is not the stored one replaces it, for the
-/// catalog to refuse.
-fn merged(mask: &UpdateMask, mut stored: v1::Sink, given: v1::Sink) -> v1::Sink {
-    use v1::sink::Kind;
-    mask.assign("description", &mut stored.description, given.description);
-    stored.delivery =
-        Some(merged_delivery(mask, stored.delivery.unwrap_or_default(), given.delivery.unwrap_or_default()));
-    match (&mut stored.kind, given.kind) {
-        (Some(Kind::Webhook(stored)), Some(Kind::Webhook(given))) => merge_webhook(mask, stored, given),
-        (Some(Kind::Kinesis(stored)), Some(Kind::Kinesis(given))) => merge_kinesis(mask, stored, given),
-        (Some(Kind::Webhook(stored)), None) => merge_webhook(mask, stored, v1::WebhookSink::default()),
-        (Some(Kind::Kinesis(stored)), None) => merge_kinesis(mask, stored, v1::KinesisSink::default()),
-        (Some(Kind::Segment(stored)), Some(Kind::Segment(given))) => merge_segment(mask, stored, given),
-        (Some(Kind::Segment(stored)), None) => merge_segment(mask, stored, v1::SegmentSink::default()),
-        (kind, Some(given)) => {
-            let path = match &given {
-                Kind::Webhook(_) => "webhook",
-                Kind::Kinesis(_) => "kinesis",
-                Kind::Segment(_) => "segment",
-            };
-            if mask.touches(path) {
-                *kind = Some(given);
-            }
-        }
-        (None, None) => {}
+/// Restores the parts of a webhook that responses hide, and that a client therefore cannot send back.
+fn restore_hidden_values(mut merged: v1::Sink, stored: &v1::Sink, given: &v1::Sink) -> v1::Sink {
+    use v1::sink::Kind::Webhook;
+    let (Some(Webhook(webhook)), Some(Webhook(stored))) = (&mut merged.kind, &stored.kind) else {
+        return merged;
+    };
+    if webhook.destination == destination::masked(&stored.destination) {
+        webhook.destination.clone_from(&stored.destination);
     }
-    stored
-}
-
-fn merge_webhook(mask: &UpdateMask, stored: &mut v1::WebhookSink, given: v1::WebhookSink) {
-    if given.destination.is_empty() || given.destination != destination::masked(&stored.destination) {
-        mask.assign("webhook.destination", &mut stored.destination, given.destination);
-    }
-    mask.assign("webhook.method", &mut stored.method, given.method);
-    mask.assign("webhook.batch_events", &mut stored.batch_events, given.batch_events);
-    mask.assign("webhook.batch_events_max", &mut stored.batch_events_max, given.batch_events_max);
-    // Absent rather than empty: a signing secret is not removed by a message that was read without it.
-    let mut signing_secret = Some(std::mem::take(&mut stored.signing_secret));
-    mask.assign_secret("webhook.signing_secret", &mut signing_secret, present(given.signing_secret));
-    stored.signing_secret = signing_secret.unwrap_or_default();
-    mask.assign_secret("webhook.twilio_auth_token", &mut stored.twilio_auth_token, given.twilio_auth_token);
-    mask.assign("webhook.sign_as_account", &mut stored.sign_as_account, given.sign_as_account);
-    mask.assign("webhook.ca_certificates", &mut stored.ca_certificates, given.ca_certificates);
-    let had_certificate = !stored.client_certificate.is_empty();
-    mask.assign("webhook.client_certificate", &mut stored.client_certificate, given.client_certificate);
-    if had_certificate && stored.client_certificate.is_empty() {
-        stored.client_key = None;
-    }
-    mask.assign_secret("webhook.client_key", &mut stored.client_key, given.client_key);
-    let mut headers = given.headers;
-    for header in headers.iter_mut().filter(|header| header.value.is_empty()) {
+    for header in webhook.headers.iter_mut().filter(|header| header.value.is_empty()) {
         let kept = stored.headers.iter().find(|kept| kept.name.eq_ignore_ascii_case(&header.name));
         header.value = kept.map(|kept| kept.value.clone()).unwrap_or_default();
     }
-    mask.assign("webhook.headers", &mut stored.headers, headers);
-}
-
-fn merge_kinesis(mask: &UpdateMask, stored: &mut v1::KinesisSink, given: v1::KinesisSink) {
-    mask.assign("kinesis.arn", &mut stored.arn, given.arn);
-    mask.assign("kinesis.role_arn", &mut stored.role_arn, given.role_arn);
-    mask.assign_secret("kinesis.external_id", &mut stored.external_id, given.external_id);
-    mask.assign("kinesis.endpoint_override", &mut stored.endpoint_override, given.endpoint_override);
-}
-
-fn merge_segment(mask: &UpdateMask, stored: &mut v1::SegmentSink, given: v1::SegmentSink) {
-    mask.assign_secret("segment.write_key", &mut stored.write_key, given.write_key);
-    mask.assign("segment.user_id_pointer", &mut stored.user_id_pointer, given.user_id_pointer);
-    mask.assign("segment.endpoint_override", &mut stored.endpoint_override, given.endpoint_override);
-}
-
-fn merged_delivery(
-    mask: &UpdateMask,
-    mut stored: v1::DeliverySettings,
-    given: v1::DeliverySettings,
-) -> v1::DeliverySettings {
-    mask.assign("delivery.concurrency_max", &mut stored.concurrency_max, given.concurrency_max);
-    mask.assign(
-        "delivery.requests_per_second_max",
-        &mut stored.requests_per_second_max,
-        given.requests_per_second_max,
-    );
-    mask.assign("delivery.retry_initial", &mut stored.retry_initial, given.retry_initial);
-    mask.assign("delivery.retry_max", &mut stored.retry_max, given.retry_max);
-    mask.assign("delivery.attempts_max", &mut stored.attempts_max, given.attempts_max);
-    mask.assign("delivery.timeout", &mut stored.timeout, given.timeout);
-    mask.assign("delivery.profile", &mut stored.profile, given.profile);
-    stored
+    let is_key_given = matches!(&given.kind, Some(Webhook(given)) if given.client_key.is_some());
+    if webhook.client_certificate.is_empty() && !is_key_given {
+        webhook.client_key = None;
+    }
+    merged
 }
 
 /// Protobuf's zero and empty values are absent settings.

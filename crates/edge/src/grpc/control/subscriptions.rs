@@ -7,15 +7,12 @@ use fanfare_model::{SubscribedType, Subscription};
 use fanfare_proto::v1::{self, selector::Version};
 use tonic::{Request, Response, Status};
 
-use super::{ControlServices, open, required, stats, update_mask::UpdateMask};
+use super::{ControlServices, Update, open, required, stats};
 use crate::{
     grpc::{position::start_from_api, time::to_api},
     page::PagedList,
     problem::Problem,
 };
-
-/// Paths that an update may name.
-const FIELDS: [&str; 3] = ["description", "sink_id", "selectors"];
 
 #[tonic::async_trait]
 impl v1::subscription_service_server::SubscriptionService for ControlServices {
@@ -25,10 +22,9 @@ impl v1::subscription_service_server::SubscriptionService for ControlServices {
     ) -> Result<Response<v1::CreateSubscriptionResponse>, Status> {
         let (tenant, request) = open(request)?;
         let control = self.once(tenant, &request);
-        let v1::CreateSubscriptionRequest { subscription, start, .. } = request;
-        let start = start_from_api(start)?;
-        let settings = settings(required("subscription", subscription)?);
-        let created = control.create_subscription(tenant, settings, start).await;
+        let mut given = required("subscription", request.subscription)?;
+        let start = start_from_api(given.start.take())?;
+        let created = control.create_subscription(tenant, settings(given), start).await;
         let subscription = Some(to_message(&created.map_err(Problem::from)?));
         Ok(Response::new(v1::CreateSubscriptionResponse { subscription }))
     }
@@ -61,13 +57,13 @@ impl v1::subscription_service_server::SubscriptionService for ControlServices {
         request: Request<v1::UpdateSubscriptionRequest>,
     ) -> Result<Response<v1::UpdateSubscriptionResponse>, Status> {
         let (tenant, request) = open(request)?;
-        let mask = UpdateMask::read(request.update_mask, &FIELDS)?;
-        let given = required("subscription", request.subscription)?;
-        let change = |stored: &Subscription| SubscriptionSettings {
-            drains_old_sink: request.drain_old_sink,
-            ..settings(merged(&mask, stored_message(stored), given.clone()))
+        let update = Update::new("subscription", request.subscription, request.update_mask)?;
+        let change = |stored: &Subscription| {
+            let settings = settings(update.apply(&stored_message(stored))?);
+            Ok(SubscriptionSettings { drains_old_sink: request.drain_old_sink, ..settings })
         };
-        let updated = self.control.update_subscription(tenant, &given.id, &given.etag, change).await;
+        let updated =
+            self.control.update_subscription(tenant, &update.given.id, &update.given.etag, change).await;
         let subscription = Some(to_message(&updated.map_err(Problem::from)?));
         Ok(Response::new(v1::UpdateSubscriptionResponse { subscription }))
     }
@@ -136,20 +132,6 @@ impl v1::subscription_service_server::SubscriptionService for ControlServices {
     }
 }
 
-/// `stored` with the fields of `given` that the mask covers.
-fn merged(mask: &UpdateMask, mut stored: v1::Subscription, given: v1::Subscription) -> v1::Subscription {
-    mask.assign("description", &mut stored.description, given.description);
-    mask.assign("sink_id", &mut stored.sink_id, given.sink_id);
-    mask.assign("selectors", &mut stored.selectors, given.selectors);
-    // For the catalog to refuse a change.
-    mask.assign(
-        "receive_events_from_subaccounts",
-        &mut stored.receive_events_from_subaccounts,
-        given.receive_events_from_subaccounts,
-    );
-    stored
-}
-
 fn settings(subscription: v1::Subscription) -> SubscriptionSettings {
     let selector = |selector: v1::Selector| Selector {
         event_type: selector.r#type,
@@ -189,5 +171,6 @@ fn stored_message(subscription: &Subscription) -> v1::Subscription {
         etag: subscription.etag(),
         account_id: subscription.account.to_string(),
         reconciling: false,
+        start: None,
     }
 }

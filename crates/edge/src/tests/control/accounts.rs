@@ -32,8 +32,9 @@ async fn listed(accounts: &Accounts) -> Vec<String> {
 /// A key of `account`, made by the owner of `key`.
 async fn key_of(node: &Node, key: &str, account: &str) -> Result<String, Status> {
     let mut keys = ApiKeyServiceClient::with_interceptor(node.channel.clone(), Bearer(key.to_owned()));
-    let api_key = Some(ApiKey { role: v1::Role::Admin.into(), ..ApiKey::default() });
-    let request = CreateApiKeyRequest { api_key, account_id: account.to_owned(), ..Default::default() };
+    let api_key =
+        Some(ApiKey { role: v1::Role::Admin.into(), account_id: account.to_owned(), ..ApiKey::default() });
+    let request = CreateApiKeyRequest { api_key, ..Default::default() };
     answer(keys.create_api_key(request)).await.map(|made| made.secret)
 }
 

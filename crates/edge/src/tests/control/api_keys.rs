@@ -21,9 +21,8 @@ fn keys(node: &Node, key: &str) -> Keys {
 }
 
 async fn create(keys: &Keys, role: v1::Role, account_id: &str) -> Result<CreateApiKeyResponse, Status> {
-    let api_key = Some(ApiKey { role: role.into(), ..ApiKey::default() });
-    let request =
-        CreateApiKeyRequest { api_key, account_id: account_id.to_owned(), request_id: String::new() };
+    let api_key = Some(ApiKey { role: role.into(), account_id: account_id.to_owned(), ..ApiKey::default() });
+    let request = CreateApiKeyRequest { api_key, request_id: String::new() };
     answer(keys.clone().create_api_key(request)).await
 }
 
@@ -57,8 +56,7 @@ async fn a_secret_is_answered_once_and_a_repeat_makes_no_second_key() {
     let keys = keys(&node, &owner.key);
     let reader = ApiKey { description: "ci".to_owned(), role: v1::Role::Reader.into(), ..ApiKey::default() };
     let request = CreateApiKeyRequest {
-        api_key: Some(reader),
-        account_id: owner.tenant.account().to_string(),
+        api_key: Some(ApiKey { account_id: owner.tenant.account().to_string(), ..reader }),
         request_id: "deploy-1".to_owned(),
     };
     let made = answer(keys.clone().create_api_key(request.clone())).await.unwrap();

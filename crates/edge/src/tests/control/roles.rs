@@ -144,15 +144,12 @@ impl Objects {
             "GetAccount" | "GetAccountLimits" => &self.subaccount,
             "ListApiKeys" => &self.subaccount,
             "CreateApiKey" => {
-                let api_key = Some(ApiKey { role: v1::Role::Reader.into(), ..ApiKey::default() });
-                return Some(
-                    CreateApiKeyRequest {
-                        api_key,
-                        account_id: self.subaccount.clone(),
-                        ..Default::default()
-                    }
-                    .encode_to_vec(),
-                );
+                let api_key = Some(ApiKey {
+                    role: v1::Role::Reader.into(),
+                    account_id: self.subaccount.clone(),
+                    ..ApiKey::default()
+                });
+                return Some(CreateApiKeyRequest { api_key, ..Default::default() }.encode_to_vec());
             }
             "CreateSchemaVersion" => return self.change(method),
             name if ["Publish", "Create", "Purge"].iter().any(|verb| name.starts_with(verb)) => return None,
@@ -198,9 +195,11 @@ impl Objects {
             "DeleteEventType" => {
                 DeleteEventTypeRequest { name: "new".to_owned(), ..Default::default() }.encode_to_vec()
             }
-            "CreateSchema" => {
-                CreateSchemaRequest { schema: schema(""), document, ..Default::default() }.encode_to_vec()
+            "CreateSchema" => CreateSchemaRequest {
+                schema: schema("").map(|schema| Schema { document, ..schema }),
+                ..Default::default()
             }
+            .encode_to_vec(),
             "CreateSchemaVersion" => {
                 CreateSchemaVersionRequest { schema_id, document, ..Default::default() }.encode_to_vec()
             }

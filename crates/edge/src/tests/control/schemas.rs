@@ -3,8 +3,8 @@ use fanfare_proto::v1::*;
 use super::*;
 
 async fn create(caller: &Caller, id: &str, document: &str) -> Result<Schema, Status> {
-    let schema = Some(Schema { id: id.to_owned(), ..Schema::default() });
-    let request = CreateSchemaRequest { schema, document: document.to_owned(), ..Default::default() };
+    let schema = Some(Schema { id: id.to_owned(), document: document.to_owned(), ..Schema::default() });
+    let request = CreateSchemaRequest { schema, ..Default::default() };
     answer(caller.schemas.clone().create_schema(request)).await.map(|created| created.schema.unwrap())
 }
 

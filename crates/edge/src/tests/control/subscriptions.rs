@@ -16,7 +16,10 @@ pub(super) async fn create(
     start: Option<Start>,
 ) -> Result<Subscription, Status> {
     let start = start.map(|start| StartPosition { start: Some(start) });
-    let request = CreateSubscriptionRequest { subscription: Some(subscription), start, ..Default::default() };
+    let request = CreateSubscriptionRequest {
+        subscription: Some(Subscription { start, ..subscription }),
+        ..Default::default()
+    };
     let created = answer(caller.subscriptions.clone().create_subscription(request)).await;
     created.map(|created| created.subscription.unwrap())
 }
@@ -258,11 +261,9 @@ async fn a_version_that_is_left_out_is_the_latest_and_stays_it() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let document = || r#"{"type": "object"}"#.to_owned();
-    let schema = Some(Schema { id: "Order".to_owned(), ..Schema::default() });
+    let schema = Some(Schema { id: "Order".to_owned(), document: document(), ..Schema::default() });
     let mut schemas = caller.schemas.clone();
-    answer(schemas.create_schema(CreateSchemaRequest { schema, document: document(), ..Default::default() }))
-        .await
-        .unwrap();
+    answer(schemas.create_schema(CreateSchemaRequest { schema, ..Default::default() })).await.unwrap();
     let add = || CreateSchemaVersionRequest {
         schema_id: "Order".to_owned(),
         document: document(),

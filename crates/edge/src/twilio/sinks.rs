@@ -12,9 +12,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    answer::{RestAnswer, RestError, date},
     call::Call,
     page::{self, PageItem},
+    response::{TwilioError, TwilioResponse, date},
 };
 use crate::{destination, test_event};
 
@@ -47,13 +47,13 @@ fn post() -> String {
     "POST".to_owned()
 }
 
-pub(super) async fn list(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn list(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let in_use = call.parameters.parsed::<bool>("InUse")?;
     let status = call.parameters.get("Status");
     if let Some(status) =
         status.filter(|status| !["initialized", "validating", "active", "failed"].contains(status))
     {
-        return Err(RestError::invalid(format!("Status: {status:?} is no status of a sink")));
+        return Err(TwilioError::invalid(format!("Status: {status:?} is no status of a sink")));
     }
     let all = ListRequest { after: None, limit: usize::MAX };
     let subscriptions = call.control.list_subscriptions(call.tenant, &all)?.items;
@@ -69,63 +69,63 @@ pub(super) async fn list(call: &Call) -> Result<RestAnswer, RestError> {
     page::answer(call, "sinks", &["InUse", "Status"], sinks, |sink| document(call, sink))
 }
 
-pub(super) async fn create(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn create(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let description = call.parameters.required("Description")?.to_owned();
     let configuration = call.parameters.get("SinkConfiguration");
-    let configuration = configuration.ok_or_else(|| RestError::missing("SinkConfiguration"))?;
+    let configuration = configuration.ok_or_else(|| TwilioError::missing("SinkConfiguration"))?;
     let sink_type = call.parameters.required("SinkType")?;
     let kind = kind(sink_type, configuration)?;
     let delivery = DeliverySettings::default();
     let settings = SinkSettings { description, kind: Some(kind), delivery, timeout_ms: None };
     let created = call.control.create_sink(call.tenant, settings).await;
     let created = created.map_err(|error| {
-        let refusal = RestError::from(error).of_wrong_request(NOT_CREATED);
+        let refusal = TwilioError::from(error).of_wrong_request(NOT_CREATED);
         refusal.naming(&format!("sink.{sink_type}"), "SinkConfiguration")
     })?;
-    Ok(RestAnswer::created(&document(call, &created)))
+    Ok(TwilioResponse::created(&document(call, &created)))
 }
 
-pub(super) async fn fetch(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn fetch(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let sink = call.control.sink(call.tenant, call.name(0)).map_err(refusal)?;
-    Ok(RestAnswer::found(&document(call, &sink)))
+    Ok(TwilioResponse::found(&document(call, &sink)))
 }
 
 /// Changes the description: the rest of a sink never changes in this API.
-pub(super) async fn update(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn update(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let description = call.parameters.required("Description")?;
     let change =
-        |stored: &Sink| SinkSettings { description: description.to_owned(), ..SinkSettings::of(stored) };
+        |stored: &Sink| Ok(SinkSettings { description: description.to_owned(), ..SinkSettings::of(stored) });
     call.control.sink(call.tenant, call.name(0)).map_err(refusal)?;
     let updated = call.control.update_sink(call.tenant, call.name(0), "", change).await;
     let updated =
-        updated.map_err(|error| RestError::from(error).naming("sink.description", "Description"))?;
-    Ok(RestAnswer::found(&document(call, &updated)))
+        updated.map_err(|error| TwilioError::from(error).naming("sink.description", "Description"))?;
+    Ok(TwilioResponse::found(&document(call, &updated)))
 }
 
-pub(super) async fn delete(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn delete(call: &Call) -> Result<TwilioResponse, TwilioError> {
     call.control.delete_sink(call.tenant, call.name(0), "").await.map_err(refusal)?;
-    Ok(RestAnswer::deleted())
+    Ok(TwilioResponse::deleted())
 }
 
-pub(super) async fn test(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn test(call: &Call) -> Result<TwilioResponse, TwilioError> {
     test_event::send(&call.control, call.tenant, call.name(0)).await.map_err(refusal)?;
-    Ok(RestAnswer::created(&json!({ "result": "submitted" })))
+    Ok(TwilioResponse::created(&json!({ "result": "submitted" })))
 }
 
 /// Every sink is valid from its creation on, as Twilio's are now; clients of former days ask nevertheless.
-pub(super) async fn validate(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn validate(call: &Call) -> Result<TwilioResponse, TwilioError> {
     call.parameters.required("TestId")?;
     call.control.sink(call.tenant, call.name(0)).map_err(refusal)?;
-    Ok(RestAnswer::created(&json!({ "result": "valid" })))
+    Ok(TwilioResponse::created(&json!({ "result": "valid" })))
 }
 
 /// A request about one sink is wrong in its name alone.
-pub(super) fn refusal(error: ControlError) -> RestError {
-    RestError::from(error).of_wrong_request(SID_MALFORMED)
+pub(super) fn refusal(error: ControlError) -> TwilioError {
+    TwilioError::from(error).of_wrong_request(SID_MALFORMED)
 }
 
-fn kind(name: &str, configuration: &str) -> Result<SinkKind, RestError> {
-    let wrong = |problem: String| RestError::new(StatusCode::BAD_REQUEST, NOT_CREATED, problem);
+fn kind(name: &str, configuration: &str) -> Result<SinkKind, TwilioError> {
+    let wrong = |problem: String| TwilioError::new(StatusCode::BAD_REQUEST, NOT_CREATED, problem);
     let unreadable = |error| wrong(format!("SinkConfiguration: {error}"));
     // Serde would take the fields from an array, too.
     if !configuration.trim_start().starts_with('{') {

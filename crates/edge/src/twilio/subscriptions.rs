@@ -9,9 +9,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    answer::{RestAnswer, RestError, date},
     call::Call,
     page::{self, PageItem},
+    response::{TwilioError, TwilioResponse, date},
     sinks,
 };
 
@@ -29,7 +29,7 @@ struct ChosenType {
     schema_version: Option<u32>,
 }
 
-pub(super) async fn list(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn list(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let sink = call.parameters.get("SinkSid");
     let all = ListRequest { after: None, limit: usize::MAX };
     let mut subscriptions = call.control.list_subscriptions(call.tenant, &all)?.items;
@@ -41,9 +41,9 @@ pub(super) async fn list(call: &Call) -> Result<RestAnswer, RestError> {
     })
 }
 
-pub(super) async fn create(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn create(call: &Call) -> Result<TwilioResponse, TwilioError> {
     if call.parameters.get("Description") == Some("") {
-        return Err(RestError::invalid("Description is empty: give a text").of_wrong_request(NOT_CREATED));
+        return Err(TwilioError::invalid("Description is empty: give a text").of_wrong_request(NOT_CREATED));
     }
     let description = call.parameters.required("Description")?.to_owned();
     let sink_id = call.parameters.required("SinkSid")?.to_owned();
@@ -64,15 +64,15 @@ pub(super) async fn create(call: &Call) -> Result<RestAnswer, RestError> {
     };
     let created = call.control.create_subscription(call.tenant, settings, StartAt::Next).await;
     let created = created.map_err(|error| of_types(error).of_wrong_request(NOT_CREATED))?;
-    Ok(RestAnswer::created(&document(call, &created.subscription)))
+    Ok(TwilioResponse::created(&document(call, &created.subscription)))
 }
 
-pub(super) async fn fetch(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn fetch(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let found = call.control.subscription(call.tenant, call.name(0))?;
-    Ok(RestAnswer::found(&document(call, &found.subscription)))
+    Ok(TwilioResponse::found(&document(call, &found.subscription)))
 }
 
-pub(super) async fn update(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn update(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let description = call.parameters.get("Description").filter(|description| !description.is_empty());
     let subaccounts = call.parameters.parsed(SUBACCOUNTS)?;
     // Libraries from before July 2025 send it.
@@ -86,31 +86,31 @@ pub(super) async fn update(call: &Call) -> Result<RestAnswer, RestError> {
         let description = description.map_or(settings.description, str::to_owned);
         let includes_subaccounts = subaccounts.unwrap_or(stored.includes_subaccounts);
         let sink_id = sink.map_or(settings.sink_id, str::to_owned);
-        SubscriptionSettings { description, sink_id, includes_subaccounts, ..settings }
+        Ok(SubscriptionSettings { description, sink_id, includes_subaccounts, ..settings })
     };
     let updated = call.control.update_subscription(call.tenant, call.name(0), "", change).await?;
-    Ok(RestAnswer::found(&document(call, &updated.subscription)))
+    Ok(TwilioResponse::found(&document(call, &updated.subscription)))
 }
 
-pub(super) async fn delete(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn delete(call: &Call) -> Result<TwilioResponse, TwilioError> {
     call.control.delete_subscription(call.tenant, call.name(0), "").await?;
-    Ok(RestAnswer::deleted())
+    Ok(TwilioResponse::deleted())
 }
 
-pub(super) fn types_empty() -> RestError {
-    RestError::new(StatusCode::BAD_REQUEST, TYPES_EMPTY, "A subscription needs at least one event type")
+pub(super) fn types_empty() -> TwilioError {
+    TwilioError::new(StatusCode::BAD_REQUEST, TYPES_EMPTY, "A subscription needs at least one event type")
 }
 
 /// # Errors
 /// If there is no such event type, with the code for that: for the catalog the whole subscription would be wrong.
-pub(super) fn check_type(call: &Call, event_type: &str) -> Result<(), RestError> {
+pub(super) fn check_type(call: &Call, event_type: &str) -> Result<(), TwilioError> {
     let found = call.control.event_type(call.tenant, event_type);
-    found.map(drop).map_err(|error| RestError::from(error).of_parameter())
+    found.map(drop).map_err(|error| TwilioError::from(error).of_parameter())
 }
 
 /// An error about the event types of a subscription.
-pub(super) fn of_types(error: ControlError) -> RestError {
-    RestError::from(error).naming("subscription.selectors", "Types")
+pub(super) fn of_types(error: ControlError) -> TwilioError {
+    TwilioError::from(error).naming("subscription.selectors", "Types")
 }
 
 /// Without a version, the latest one at this time is chosen.
@@ -118,9 +118,9 @@ pub(super) fn version(schema_version: Option<u32>) -> SelectorVersion {
     schema_version.map_or(SelectorVersion::Latest, SelectorVersion::Pinned)
 }
 
-fn selector(chosen: &str) -> Result<Selector, RestError> {
+fn selector(chosen: &str) -> Result<Selector, TwilioError> {
     let ChosenType { event_type, schema_version } = serde_json::from_str(chosen).map_err(|error| {
-        RestError::invalid(format!("Types: {error}; each is a JSON object with the field type"))
+        TwilioError::invalid(format!("Types: {error}; each is a JSON object with the field type"))
     })?;
     Ok(Selector { event_type, version: version(schema_version) })
 }

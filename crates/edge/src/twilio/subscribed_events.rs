@@ -8,16 +8,16 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::{
-    answer::{RestAnswer, RestError},
     call::{Call, segment},
     page::{self, PageItem},
+    response::{TwilioError, TwilioResponse},
     subscriptions::{check_type, of_types, types_empty, version},
 };
 
 /// Codes of Twilio's dictionary.
 const TYPE_TWICE: u32 = 91101;
 
-pub(super) async fn list(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn list(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let subscription = stored(call)?;
     let listed = |chosen: &SubscribedType| PageItem { key: chosen.event_type.clone(), item: chosen.clone() };
     let mut types: Vec<_> = subscription.types.iter().map(listed).collect();
@@ -25,41 +25,41 @@ pub(super) async fn list(call: &Call) -> Result<RestAnswer, RestError> {
     page::answer(call, "types", &[], types, |chosen| document(call, &subscription, chosen))
 }
 
-pub(super) async fn create(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn create(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let event_type = call.parameters.required("Type")?;
     let version = version(call.parameters.parsed("SchemaVersion")?);
     if stored(call)?.types.iter().any(|chosen| chosen.event_type == event_type) {
         let message = format!("The subscription has the event type {event_type} already");
-        return Err(RestError::new(StatusCode::BAD_REQUEST, TYPE_TWICE, message));
+        return Err(TwilioError::new(StatusCode::BAD_REQUEST, TYPE_TWICE, message));
     }
     check_type(call, event_type)?;
     let changed = change(call, event_type, Some(version)).await?;
-    Ok(RestAnswer::created(&chosen(call, &changed, event_type)?))
+    Ok(TwilioResponse::created(&chosen(call, &changed, event_type)?))
 }
 
-pub(super) async fn fetch(call: &Call) -> Result<RestAnswer, RestError> {
-    Ok(RestAnswer::found(&chosen(call, &*stored(call)?, call.name(1))?))
+pub(super) async fn fetch(call: &Call) -> Result<TwilioResponse, TwilioError> {
+    Ok(TwilioResponse::found(&chosen(call, &*stored(call)?, call.name(1))?))
 }
 
-pub(super) async fn update(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn update(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let event_type = call.name(1);
     chosen(call, &*stored(call)?, event_type)?;
     let version = version(call.parameters.parsed("SchemaVersion")?);
     let changed = change(call, event_type, Some(version)).await?;
-    Ok(RestAnswer::found(&chosen(call, &changed, event_type)?))
+    Ok(TwilioResponse::found(&chosen(call, &changed, event_type)?))
 }
 
-pub(super) async fn delete(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn delete(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let (subscription, event_type) = (stored(call)?, call.name(1));
     chosen(call, &subscription, event_type)?;
     if subscription.types.len() == 1 {
         return Err(types_empty());
     }
     change(call, event_type, None).await?;
-    Ok(RestAnswer::deleted())
+    Ok(TwilioResponse::deleted())
 }
 
-fn stored(call: &Call) -> Result<Arc<Subscription>, RestError> {
+fn stored(call: &Call) -> Result<Arc<Subscription>, TwilioError> {
     Ok(call.control.subscription(call.tenant, call.name(0))?.subscription)
 }
 
@@ -68,21 +68,21 @@ async fn change(
     call: &Call,
     event_type: &str,
     version: Option<SelectorVersion>,
-) -> Result<Arc<Subscription>, RestError> {
+) -> Result<Arc<Subscription>, TwilioError> {
     let change = |stored: &Subscription| {
         let mut settings = SubscriptionSettings::of(stored);
         settings.selectors.retain(|selector| selector.event_type != event_type);
         let selector = version.map(|version| Selector { event_type: event_type.to_owned(), version });
         settings.selectors.extend(selector);
-        settings
+        Ok(settings)
     };
     let changed = call.control.update_subscription(call.tenant, call.name(0), "", change).await;
     Ok(changed.map_err(of_types)?.subscription)
 }
 
-fn chosen(call: &Call, subscription: &Subscription, event_type: &str) -> Result<Value, RestError> {
+fn chosen(call: &Call, subscription: &Subscription, event_type: &str) -> Result<Value, TwilioError> {
     let found = subscription.types.iter().find(|chosen| chosen.event_type == event_type);
-    let found = found.ok_or_else(|| RestError::not_found(&format!("{}/{event_type}", call.path)))?;
+    let found = found.ok_or_else(|| TwilioError::not_found(&format!("{}/{event_type}", call.path)))?;
     Ok(document(call, subscription, found))
 }
 

@@ -35,6 +35,7 @@ impl<'a> User<'a> {
             .method(method)
             .uri(path)
             .header(header::AUTHORIZATION, &self.credential)
+            .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
             .body(TonicBody::new(http_body_util::Full::<bytes::Bytes>::from(form)))
             .unwrap();
         let response = self.node.channel.clone().oneshot(request).await.unwrap();
@@ -289,7 +290,7 @@ async fn each_operation_is_refused_to_roles_without_the_right_and_to_other_accou
         ("TestId", "x"),
     ];
     let (_, subscription) = User::of(&node, &owner).post("/v1/Subscriptions", &form).await;
-    let document: Value = include_str!("../rest/openapi.json").parse().unwrap();
+    let document: Value = include_str!("../twilio/openapi.json").parse().unwrap();
     let paths = document["paths"].as_object().unwrap().iter().filter(|(path, _)| path.starts_with("/v1/"));
     let mut operations = Vec::new();
     for (template, item) in paths {

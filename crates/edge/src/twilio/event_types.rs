@@ -6,12 +6,12 @@ use fanfare_control::{EventType, EventTypeStatus, ListRequest};
 use serde_json::{Value, json};
 
 use super::{
-    answer::{RestAnswer, RestError, date},
     call::{Call, segment},
     page::{self, PageItem},
+    response::{TwilioError, TwilioResponse, date},
 };
 
-pub(super) async fn list(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn list(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let schema = call.parameters.get("SchemaId");
     let all = ListRequest { after: None, limit: usize::MAX };
     let mut types = call.control.list_event_types(call.tenant, &all)?.items;
@@ -21,8 +21,8 @@ pub(super) async fn list(call: &Call) -> Result<RestAnswer, RestError> {
     page::answer(call, "types", &["SchemaId"], types, |event_type| document(call, event_type))
 }
 
-pub(super) async fn fetch(call: &Call) -> Result<RestAnswer, RestError> {
-    Ok(RestAnswer::found(&document(call, &*call.control.event_type(call.tenant, call.name(0))?)))
+pub(super) async fn fetch(call: &Call) -> Result<TwilioResponse, TwilioError> {
+    Ok(TwilioResponse::found(&document(call, &*call.control.event_type(call.tenant, call.name(0))?)))
 }
 
 fn document(call: &Call, event_type: &EventType) -> Value {

@@ -1,16 +1,12 @@
-//! Answers as Twilio's libraries read them: JSON, and errors with a code of Twilio's dictionary.
+//! Responses as Twilio's libraries expect them: JSON, and errors with a code from Twilio's dictionary.
 
-use std::time::Duration;
-
-use bytes::Bytes;
+use axum::response::{IntoResponse, Response};
 use fanfare_control::{ControlError, FieldViolation};
 use fanfare_model::Timestamp;
-use http::{HeaderValue, Response, StatusCode, header};
-use http_body_util::Full;
+use http::{HeaderValue, StatusCode, header};
 use serde_json::{Value, json};
-use tonic::{Code, Status, body::Body as TonicBody};
 
-use crate::problem::{Problem, Retry};
+use crate::problem::Problem;
 
 /// A request that is wrong in a way that has no code of its own.
 const REQUEST_WRONG: u32 = 20001;
@@ -18,13 +14,13 @@ const NOT_FOUND: u32 = 20404;
 
 /// An answer of success.
 #[derive(Debug)]
-pub(super) struct RestAnswer {
+pub(super) struct TwilioResponse {
     status: StatusCode,
     /// None: the answer is empty.
     document: Option<String>,
 }
 
-impl RestAnswer {
+impl TwilioResponse {
     pub(super) fn found(document: &Value) -> Self {
         Self { status: StatusCode::OK, document: Some(document.to_string()) }
     }
@@ -41,22 +37,29 @@ impl RestAnswer {
     pub(super) fn verbatim(document: &str) -> Self {
         Self { status: StatusCode::OK, document: Some(document.to_owned()) }
     }
+}
 
-    pub(super) fn into_response(self) -> Response<TonicBody> {
-        response(self.status, self.document)
+impl IntoResponse for TwilioResponse {
+    fn into_response(self) -> Response {
+        match self.document {
+            Some(document) => {
+                (self.status, [(header::CONTENT_TYPE, "application/json")], document).into_response()
+            }
+            None => self.status.into_response(),
+        }
     }
 }
 
 /// An answer other than success.
 #[derive(Debug)]
-pub(crate) struct RestError {
+pub(crate) struct TwilioError {
     status: StatusCode,
     code: u32,
     message: String,
-    retry_after: Option<Duration>,
+    retry_after: Option<HeaderValue>,
 }
 
-impl RestError {
+impl TwilioError {
     pub(super) fn new(status: StatusCode, code: u32, message: impl Into<String>) -> Self {
         Self { status, code, message: message.into(), retry_after: None }
     }
@@ -90,17 +93,16 @@ impl RestError {
     pub(super) fn of_parameter(self) -> Self {
         Self { status: StatusCode::BAD_REQUEST, ..self }
     }
+}
 
-    pub(super) fn into_response(self) -> Response<TonicBody> {
+impl IntoResponse for TwilioError {
+    fn into_response(self) -> Response {
         let Self { status, code, message, retry_after } = self;
         let more_info = format!("https://www.twilio.com/docs/errors/{code}");
         let error =
             json!({ "code": code, "message": message, "more_info": more_info, "status": status.as_u16() });
-        let mut response = response(status, Some(error.to_string()));
-        if let Some(after) = retry_after {
-            let seconds = after.as_secs() + u64::from(after.subsec_nanos() > 0);
-            response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
-        }
+        let mut response = TwilioResponse { status, document: Some(error.to_string()) }.into_response();
+        response.headers_mut().extend(retry_after.map(|after| (header::RETRY_AFTER, after)));
         if status == StatusCode::UNAUTHORIZED {
             let scheme = HeaderValue::from_static("Basic realm=\"fanfare\"");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, scheme);
@@ -109,59 +111,27 @@ impl RestError {
     }
 }
 
-impl From<Problem> for RestError {
+impl From<Problem> for TwilioError {
     fn from(problem: Problem) -> Self {
-        let row = problem.row();
-        let status = StatusCode::from_u16(row.http_status).expect("the table has statuses of HTTP");
-        let code = row.twilio_code.unwrap_or_else(|| row.http_status.into());
-        let retry_after = match row.retry {
-            Retry::Never => None,
-            Retry::After(after) => Some(after),
+        let (status, code) = match (problem.http_status(), problem.row().twilio_code) {
+            // Twilio reports conflicts and exceeded limits as bad requests.
+            (StatusCode::CONFLICT, Some(code)) => (StatusCode::BAD_REQUEST, code),
+            (status, code) => (status, code.unwrap_or_else(|| status.as_u16().into())),
         };
-        Self { retry_after, ..Self::new(status, code, problem.message()) }
+        Self { retry_after: problem.retry_after_header(), ..Self::new(status, code, problem.message()) }
     }
 }
 
-impl From<ControlError> for RestError {
+impl From<ControlError> for TwilioError {
     fn from(error: ControlError) -> Self {
         Problem::from(error).into()
     }
 }
 
-impl From<FieldViolation> for RestError {
+impl From<FieldViolation> for TwilioError {
     fn from(violation: FieldViolation) -> Self {
         Problem::from(violation).into()
     }
-}
-
-/// A request that the node did not receive whole.
-impl From<Status> for RestError {
-    fn from(status: Status) -> Self {
-        let http_status = match status.code() {
-            Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-            Code::DeadlineExceeded => StatusCode::REQUEST_TIMEOUT,
-            _ => StatusCode::BAD_REQUEST,
-        };
-        let code = if http_status == StatusCode::TOO_MANY_REQUESTS { 20429 } else { REQUEST_WRONG };
-        Self::new(http_status, code, status.message())
-    }
-}
-
-/// The answer to a request that is refused before anybody reads the request.
-pub(crate) fn refusal(problem: Problem) -> Response<TonicBody> {
-    RestError::from(problem).into_response()
-}
-
-fn response(status: StatusCode, document: Option<String>) -> Response<TonicBody> {
-    let body = document.map(|document| TonicBody::new(Full::<Bytes>::from(document)));
-    let mut response = Response::new(body.unwrap_or_else(TonicBody::empty));
-    *response.status_mut() = status;
-    let is_document = status != StatusCode::NO_CONTENT;
-    if is_document {
-        let json = HeaderValue::from_static("application/json");
-        response.headers_mut().insert(header::CONTENT_TYPE, json);
-    }
-    response
 }
 
 /// Twilio's libraries take a fraction of a second for text.

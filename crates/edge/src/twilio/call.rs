@@ -7,7 +7,7 @@ use http::{Uri, header, request::Parts, uri::Authority};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use url::form_urlencoded;
 
-use super::answer::RestError;
+use super::response::TwilioError;
 
 pub(super) struct Call {
     pub(super) tenant: Tenant,
@@ -61,18 +61,18 @@ impl Parameters {
 
     /// # Errors
     /// If the parameter is missing or empty.
-    pub(super) fn required(&self, name: &str) -> Result<&str, RestError> {
-        self.get(name).filter(|value| !value.is_empty()).ok_or_else(|| RestError::missing(name))
+    pub(super) fn required(&self, name: &str) -> Result<&str, TwilioError> {
+        self.get(name).filter(|value| !value.is_empty()).ok_or_else(|| TwilioError::missing(name))
     }
 
     /// # Errors
     /// If the parameter is there and cannot be read.
-    pub(super) fn parsed<T: FromStr>(&self, name: &str) -> Result<Option<T>, RestError> {
+    pub(super) fn parsed<T: FromStr>(&self, name: &str) -> Result<Option<T>, TwilioError> {
         let Some(value) = self.get(name) else { return Ok(None) };
         value
             .parse()
             .map(Some)
-            .map_err(|_| RestError::invalid(format!("{name}: {value:?} is no valid value")))
+            .map_err(|_| TwilioError::invalid(format!("{name}: {value:?} is no valid value")))
     }
 }
 
@@ -89,7 +89,7 @@ pub(crate) enum BaseUrl {
 impl BaseUrl {
     /// # Errors
     /// If the request names no host.
-    pub(super) fn of(&self, parts: &Parts) -> Result<String, RestError> {
+    pub(super) fn of(&self, parts: &Parts) -> Result<String, TwilioError> {
         let is_encrypted = match self {
             Self::Configured(url) => return Ok(url.trim_end_matches('/').to_owned()),
             Self::OfRequest { is_encrypted } => *is_encrypted,
@@ -97,7 +97,7 @@ impl BaseUrl {
         let host = || parts.headers.get(header::HOST)?.to_str().ok()?.parse::<Authority>().ok();
         let host = Uri::authority(&parts.uri).cloned().or_else(host);
         let host = host.filter(|host| !host.as_str().contains('@'));
-        let host = host.ok_or_else(|| RestError::invalid("The header Host names no host"))?;
+        let host = host.ok_or_else(|| TwilioError::invalid("The header Host names no host"))?;
         Ok(format!("{}://{host}", if is_encrypted { "https" } else { "http" }))
     }
 }

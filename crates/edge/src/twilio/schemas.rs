@@ -4,15 +4,15 @@ use fanfare_control::{Control, ListRequest, VersionedSchema};
 use serde_json::{Value, json};
 
 use super::{
-    answer::{RestAnswer, RestError, date},
     call::Call,
     page::{self, PageItem},
+    response::{TwilioError, TwilioResponse, date},
 };
 
-pub(super) async fn fetch(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn fetch(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let latest = call.control.schema_version(call.tenant, call.name(0), None)?;
     let id = &latest.schema.id;
-    Ok(RestAnswer::found(&json!({
+    Ok(TwilioResponse::found(&json!({
         "id": id,
         "latest_version": latest.number,
         "latest_version_date_created": date(latest.version.created),
@@ -21,7 +21,7 @@ pub(super) async fn fetch(call: &Call) -> Result<RestAnswer, RestError> {
     })))
 }
 
-pub(super) async fn list_versions(call: &Call) -> Result<RestAnswer, RestError> {
+pub(super) async fn list_versions(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let all = ListRequest { after: None, limit: usize::MAX };
     let versions = call.control.list_schema_versions(call.tenant, call.name(0), &all)?.items;
     let listed = |item: VersionedSchema| PageItem { key: item.number, item };
@@ -29,10 +29,10 @@ pub(super) async fn list_versions(call: &Call) -> Result<RestAnswer, RestError> 
     page::answer(call, "schema_versions", &[], versions, |version| document_of(call, version))
 }
 
-pub(super) async fn fetch_version(call: &Call) -> Result<RestAnswer, RestError> {
-    let number = call.name(1).parse().map_err(|_| RestError::not_found(&call.path))?;
+pub(super) async fn fetch_version(call: &Call) -> Result<TwilioResponse, TwilioError> {
+    let number = call.name(1).parse().map_err(|_| TwilioError::not_found(&call.path))?;
     let version = call.control.schema_version(call.tenant, call.name(0), Some(number))?;
-    Ok(RestAnswer::found(&document_of(call, &version)))
+    Ok(TwilioResponse::found(&document_of(call, &version)))
 }
 
 fn document_of(call: &Call, VersionedSchema { schema, number, version }: &VersionedSchema) -> Value {
@@ -47,7 +47,7 @@ fn document_of(call: &Call, VersionedSchema { schema, number, version }: &Versio
 }
 
 /// The JSON Schema at `path`, which is made of an account's id, a schema's id and a version.
-pub(super) fn document(control: &Control, path: &str) -> Result<RestAnswer, RestError> {
+pub(super) fn document(control: &Control, path: &str) -> Result<TwilioResponse, TwilioError> {
     let parts: Vec<_> = path.split('/').collect();
     let found = match parts.as_slice() {
         [account, id, version] => {
@@ -56,6 +56,6 @@ pub(super) fn document(control: &Control, path: &str) -> Result<RestAnswer, Rest
         _ => None,
     };
     found
-        .map(|document| RestAnswer::verbatim(&document))
-        .ok_or_else(|| RestError::not_found(&format!("/schemas/{path}")))
+        .map(|document| TwilioResponse::verbatim(&document))
+        .ok_or_else(|| TwilioError::not_found(&format!("/schemas/{path}")))
 }

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use url::form_urlencoded;
 
 use super::{
-    answer::{RestAnswer, RestError},
     call::Call,
+    response::{TwilioError, TwilioResponse},
 };
 use crate::page::PagedList;
 
@@ -30,11 +30,11 @@ pub(super) fn answer<T, K: FromStr + Display + Ord>(
     filters: &[&str],
     items: Vec<PageItem<K, T>>,
     document: impl Fn(&T) -> Value,
-) -> Result<RestAnswer, RestError> {
+) -> Result<TwilioResponse, TwilioError> {
     let number = |name| {
         let wrong = || {
             let message = format!("{name} must be an integer greater than or equal to zero");
-            RestError::new(StatusCode::BAD_REQUEST, PAGING_WRONG, message)
+            TwilioError::new(StatusCode::BAD_REQUEST, PAGING_WRONG, message)
         };
         call.parameters.get(name).map(|value| value.parse::<u32>().map_err(|_| wrong())).transpose()
     };
@@ -67,7 +67,7 @@ pub(super) fn answer<T, K: FromStr + Display + Ord>(
         .and_then(|_| items.last())
         .map(|last| link(page.saturating_add(1), &list.token(Some(&last.key))));
     let documents: Vec<_> = items.iter().map(|item| document(&item.item)).collect();
-    Ok(RestAnswer::found(&json!({
+    Ok(TwilioResponse::found(&json!({
         key: documents,
         "meta": {
             "page": page,

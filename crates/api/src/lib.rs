@@ -1,0 +1,44 @@
+//! Everything that is derived from the API's proto descriptors at run time.
+//!
+//! The files in `proto/` are the only description of the API. This crate reads their options and provides HTTP routes,
+//! the JSON mapping and update masks for any message, so adding a field or a method needs no code here.
+
+pub mod cloud_event;
+mod descriptors;
+pub mod json;
+mod route;
+mod update_mask;
+
+pub use prost_reflect as reflect;
+
+pub use self::{
+    descriptors::{ApiMessage, FieldExt, MethodExt, comment, methods, resolve},
+    route::{BodyBinding, ETAG_FIELD, REQUEST_ID_FIELD, Route, UPDATE_MASK_FIELD, Verb, routes},
+    update_mask::UpdateMask,
+};
+
+/// An invalid field in a request.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{field}: {problem}")]
+pub struct FieldError {
+    /// The path of the field, such as `selectors[0].type`.
+    pub field: String,
+    /// What is wrong and how to fix it, worded to follow the path: "must be a string".
+    pub problem: String,
+}
+
+impl FieldError {
+    /// Creates an error. `field` may be client input, so it is truncated.
+    pub fn new(field: &str, problem: impl Into<String>) -> Self {
+        const FIELD_BYTES_MAX: usize = 128;
+        Self {
+            field: field[..field.floor_char_boundary(FIELD_BYTES_MAX)].to_owned(),
+            problem: problem.into(),
+        }
+    }
+}
+
+/// Appends a field name to a dotted path, which may be empty.
+fn join(path: &str, name: &str) -> String {
+    if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
+}

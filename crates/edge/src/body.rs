@@ -1,0 +1,93 @@
+//! Reads HTTP request bodies within a size limit, decompressing them if necessary.
+
+use std::{error::Error, io::Read};
+
+use axum::body::Body;
+use bytes::Bytes;
+use flate2::read::MultiGzDecoder;
+use http::{HeaderMap, header, request::Parts};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+
+use crate::problem::{Condition, Problem};
+
+/// Decompression reserves memory in steps of this size.
+const DECOMPRESSION_STEP_BYTES: u64 = 64 << 10;
+
+/// A request extension that reserves more of the listener's memory budget until the response is ready.
+#[derive(Clone)]
+pub(crate) struct ReserveMemory(
+    pub(crate) std::sync::Arc<dyn Fn(usize) -> Result<(), Problem> + Send + Sync>,
+);
+
+/// Returns the request's media type in lower case, without parameters. It is empty if there is no `Content-Type`.
+pub(crate) fn media_type(headers: &HeaderMap) -> String {
+    let content_type =
+        headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
+}
+
+/// Returns true if the request's content type is gRPC with protobuf messages.
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(header::CONTENT_TYPE).map(http::HeaderValue::as_bytes).unwrap_or_default();
+    let media_type = content_type.split(|byte| *byte == b';').next().unwrap_or_default();
+    matches!(media_type, b"application/grpc" | b"application/grpc+proto")
+}
+
+/// Reads the whole body. `bytes_max` limits both the bytes received and the bytes after decompression.
+///
+/// # Errors
+/// If the body is too large, arrives too slowly, or is not encoded as `Content-Encoding` says. The only supported
+/// encoding is gzip.
+pub(crate) async fn read(request: &Parts, body: Body, bytes_max: usize) -> Result<Bytes, Problem> {
+    let encodings = request.headers.get_all(header::CONTENT_ENCODING).iter();
+    let is_gzip = match Vec::from_iter(encodings.map(|name| name.as_bytes().to_ascii_lowercase())).as_slice()
+    {
+        [] => false,
+        [name] if name == b"identity" => false,
+        [name] if name == b"gzip" => true,
+        _ => return Err(Problem::unsupported("Content-Encoding", "must be gzip, or be omitted")),
+    };
+    let received = Limited::new(body, bytes_max).collect().await;
+    let received = received.map_err(|error| receive_failed(&*error, bytes_max))?.to_bytes();
+    if is_gzip { decompress(&received, bytes_max, request.extensions.get()) } else { Ok(received) }
+}
+
+fn decompress(
+    compressed: &[u8],
+    bytes_max: usize,
+    reserve: Option<&ReserveMemory>,
+) -> Result<Bytes, Problem> {
+    let (mut decoder, mut body) = (MultiGzDecoder::new(compressed), Vec::new());
+    loop {
+        let added =
+            (&mut decoder).take(DECOMPRESSION_STEP_BYTES).read_to_end(&mut body).map_err(|error| {
+                Problem::request(
+                    Condition::RequestMalformed,
+                    "body",
+                    format!("the body is not valid gzip: {error}"),
+                )
+            })?;
+        if added == 0 {
+            return Ok(body.into());
+        }
+        if body.len() > bytes_max {
+            return Err(too_large(bytes_max));
+        }
+        reserve.map_or(Ok(()), |reserve| reserve.0(added))?;
+    }
+}
+
+fn receive_failed(error: &(dyn Error + 'static), bytes_max: usize) -> Problem {
+    if error.is::<LengthLimitError>() {
+        return too_large(bytes_max);
+    }
+    Problem::find(error).unwrap_or_else(|| {
+        Problem::request(Condition::RequestMalformed, "body", "the body was cut off: send the request again")
+    })
+}
+
+fn too_large(bytes_max: usize) -> Problem {
+    let message =
+        format!("the body is larger than {bytes_max} bytes when uncompressed: send a smaller request");
+    Problem::request(Condition::RequestTooLarge, "body", message)
+}
