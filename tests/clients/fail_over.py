@@ -29,7 +29,7 @@ class Features(unittest.TestCase):
 
     def tenant(self, *arguments):
         account = self.node.fanfare("account", "create", *arguments)["id"]
-        return account, self.node.fanfare("key", "create", "--role", "admin", "--account", account)["key"]
+        return account, self.node.fanfare("key", "create", "--role", "admin", "--account", account)["secret"]
 
     def fanfare(self, *arguments):
         return self.node.fanfare(*arguments, key=self.key)
@@ -60,7 +60,7 @@ class Features(unittest.TestCase):
         self.fanfare("subscription", "update", subscription, "--sink", new_sink, "--drain-old-sink")
         self.publish("c")
         self.node.fail_over()
-        eventually(lambda: self.fanfare("subscription", "stats", subscription)["firstLossTime"])
+        eventually(lambda: self.fanfare("subscription", "stats", subscription).get("firstLossTime"))
         self.fanfare("subscription", "resume", subscription)
         self.assertEqual([self.received(sink, subscription, 3) for sink in (old, new)], [["a", "b"], ["c"]])
         self.fanfare("subscription", "seek", subscription, "--from", "earliest")

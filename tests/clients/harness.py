@@ -147,8 +147,9 @@ class Cluster(Node):
             eventually(lambda: "ready" in (self.folder / f"log-{number}").read_text())
 
     def is_led_by(self, number):
-        nodes = map(json.loads, self.run("cluster", "status").stdout.splitlines())
-        return any(node["id"] == number and node["leadsCatalog"] and node["leads"] == node["copies"] for node in nodes)
+        cluster = self.fanfare("cluster", "status")
+        leads_catalog = any(node["id"] == number and node["leadsCatalog"] for node in cluster["nodes"])
+        return leads_catalog and all(partition["leaderId"] == number for partition in cluster["partitions"])
 
     def stop(self):
         for process in self.process, *self.others.values():

@@ -28,7 +28,7 @@ class Leaks(unittest.TestCase):
         names = ["password", "parameter", "header", "token", "write key", "external id"]
         secrets = {name: f"{os.urandom(12).hex()}+{os.urandom(4).hex()}" for name in names}
         with Receiver() as receiver, Node({**LOOPBACK, "FANFARE_TELEMETRY__LOG": "trace", **settings}) as node:
-            secrets["auth token"] = node.fanfare("key", "create", "--role", "admin", "--signs-webhooks")["key"][-64:]
+            secrets["auth token"] = node.fanfare("key", "create", "--role", "admin", "--signs-webhooks")["secret"][-64:]
             url = f"http://user:{secrets['password']}@127.0.0.1:{receiver.server_port}/refuse?key={secrets['parameter']}"
             create = ["sink", "create", "webhook", "--url", url, "--header", f"x-key: {secrets['header']}"]
             webhook = node.fanfare(*create, "--twilio-auth-token", secrets["token"])

@@ -58,7 +58,7 @@ class Libraries(unittest.TestCase):
     def test_node_js(self):
         self.node.fanfare("type", "load-twilio")
         account = self.node.fanfare("account", "create", "customer")["id"]
-        token = self.node.fanfare("key", "create", "--role", "admin", "--signs-webhooks", "--account", account)["key"]
+        token = self.node.fanfare("key", "create", "--role", "admin", "--signs-webhooks", "--account", account)["secret"]
         environment = {**os.environ, "NODE_URL": self.node.url, "ACCOUNT": account, "TOKEN": token}
         subprocess.run(["node", pathlib.Path(__file__).with_suffix(".cjs")], env=environment, check=True, timeout=300)
 

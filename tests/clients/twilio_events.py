@@ -76,7 +76,7 @@ class TwilioLibrary(unittest.TestCase):
         account = self.fanfare("account", "create", "signing")["id"]
         create = ["key", "create", "--role", "admin", "--signs-webhooks"]
         made = self.fanfare(*create, "--account", account)
-        sinks = self.node.twilio(account, made["key"]).sinks
+        sinks = self.node.twilio(account, made["secret"]).sinks
         with Receiver() as receiver:
 
             def is_valid(token, request, added=""):
@@ -87,23 +87,23 @@ class TwilioLibrary(unittest.TestCase):
                 sid = sinks.create("Signed", {"destination": f"{receiver.url}/take?of=mine", "method": method}, "webhook").sid
                 sinks(sid).sink_test.create()
                 request = receiver.next()
-                self.assertTrue(is_valid(made["key"], request))
-            self.assertFalse(is_valid(made["key"], request, added=" "))
+                self.assertTrue(is_valid(made["secret"], request))
+            self.assertFalse(is_valid(made["secret"], request, added=" "))
             # Until the old token ends, receivers have time to learn the new one.
-            rotated = self.fanfare("key", "rotate", made["id"])
+            rotated = self.fanfare("key", "rotate", made["apiKey"]["id"])
             sinks(sid).sink_test.create()
-            self.assertTrue(is_valid(made["key"], receiver.next()))
-            self.fanfare("key", "revoke", made["id"])
-            self.node.twilio(account, rotated["key"]).sinks(sid).sink_test.create()
+            self.assertTrue(is_valid(made["secret"], receiver.next()))
+            self.fanfare("key", "revoke", made["apiKey"]["id"])
+            self.node.twilio(account, rotated["secret"]).sinks(sid).sink_test.create()
             request = receiver.next()
-            self.assertFalse(is_valid(made["key"], request))
-            self.assertTrue(is_valid(rotated["key"], request))
+            self.assertFalse(is_valid(made["secret"], request))
+            self.assertTrue(is_valid(rotated["secret"], request))
 
     def test_an_error_arrives_as_an_event_of_its_schema(self):
         sent, logged = "com.twilio.messaging.message.sent", "com.twilio.error-logs.error.logged"
         self.fanfare("type", "load-twilio")
         account = self.fanfare("account", "create", "failing")["id"]
-        key = self.fanfare("key", "create", "--role", "admin", "--account", account)["key"]
+        key = self.fanfare("key", "create", "--role", "admin", "--account", account)["secret"]
         events = self.node.twilio(account, key)
         with Receiver() as failing, Receiver() as alarmed:
             for url, name in [(alarmed.url, logged), (f"{failing.url}/refuse", sent)]:
@@ -115,7 +115,7 @@ class TwilioLibrary(unittest.TestCase):
 
     def test_a_subaccount_has_a_hundred_sinks_of_its_own(self):
         account = self.fanfare("account", "create", "child", "--parent", self.node.account)["id"]
-        sinks = self.node.twilio(account, self.fanfare("key", "create", "--role", "admin", "--account", account)["key"]).sinks
+        sinks = self.node.twilio(account, self.fanfare("key", "create", "--role", "admin", "--account", account)["secret"]).sinks
         made = [sinks.create("One of many", HOOK, "webhook") for _ in range(100)]
         self.refused(400, 91003, lambda: sinks.create("Too many", HOOK, "webhook"))
         self.refused(404, 91001, self.events.sinks(made[0].sid).fetch)

@@ -31,10 +31,10 @@ impl Family {
         let address = founder.address().context("it runs")?;
         let parent = Client::connect(address, &founder.key()?).await?;
         let mut accounts = vec![parent.clone()];
-        let parent_id = founder.ask(&["key", "create", "--role", "reader"], "accountId")?;
+        let parent_id = founder.ask(&["key", "create", "--role", "reader"], "/apiKey/accountId")?;
         for name in ["one", "two", "three"] {
-            let id = founder.ask(&["account", "create", name, "--parent", &parent_id], "id")?;
-            let key = founder.ask(&["key", "create", "--role", "admin", "--account", &id], "key")?;
+            let id = founder.ask(&["account", "create", name, "--parent", &parent_id], "/id")?;
+            let key = founder.ask(&["key", "create", "--role", "admin", "--account", &id], "/secret")?;
             accounts.push(Client::connect(address, &key).await?);
         }
         let nodes = parent.cluster().await?.nodes;

@@ -186,7 +186,7 @@ class Kubernetes(unittest.TestCase):
     def acknowledged(self):
         """Ids of the events that the publisher was told to be stored, all of which it sent."""
         answers = [json.loads(line) for line in self.kubectl("logs", "publisher").splitlines()]
-        self.assertEqual([answer for answer in answers if "offset" not in answer], [])
+        self.assertEqual([answer for answer in answers if "position" not in answer], [])
         return {answer["id"] for answer in answers}
 
     def check_deliveries(self):

@@ -10,9 +10,9 @@ fn refusal(node: &Node, id: &str, old: &Value, new: &Value) -> anyhow::Result<Op
     let file = tempfile::NamedTempFile::new()?;
     let path = &*file.path().to_string_lossy();
     fs::write(path, old.to_string())?;
-    node.ask(&["schema", "create", id, "--file", path], "id")?;
+    node.ask(&["schema", "create", id, "--file", path], "/id")?;
     fs::write(path, new.to_string())?;
-    let added = node.ask(&["schema", "version", "add", id, "--file", path], "dataschema");
+    let added = node.ask(&["schema", "version", "add", id, "--file", path], "/version/dataschema");
     Ok(added.err().map(|error| error.to_string()))
 }
 

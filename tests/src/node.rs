@@ -173,15 +173,15 @@ impl Node {
     /// # Errors
     /// If the program or the node refuses.
     pub fn create_account(&self, name: &str) -> anyhow::Result<String> {
-        let account = self.ask(&["account", "create", name], "id")?;
-        self.ask(&["key", "create", "--role", "admin", "--account", &account], "key")
+        let account = self.ask(&["account", "create", name], "/id")?;
+        self.ask(&["key", "create", "--role", "admin", "--account", &account], "/secret")
     }
 
-    /// Runs a client's command with the first account's key, and gives one field of its answer.
+    /// Runs a client command with the first account's key, and returns the string at a JSON pointer in its output.
     ///
     /// # Errors
     /// If the program or the node refuses.
-    pub fn ask(&self, command: &[&str], field: &str) -> anyhow::Result<String> {
+    pub fn ask(&self, command: &[&str], pointer: &str) -> anyhow::Result<String> {
         let (address, key) = (self.address().context("the node is not running")?, self.key()?);
         let output = Command::new(program()?)
             .args(command)
@@ -189,7 +189,11 @@ impl Node {
             .output()?;
         anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let answer: serde_json::Value = serde_json::from_slice(&output.stdout)?;
-        Ok(answer[field].as_str().with_context(|| format!("no {field} in {answer}"))?.to_owned())
+        Ok(answer
+            .pointer(pointer)
+            .and_then(serde_json::Value::as_str)
+            .with_context(|| format!("no {pointer} in {answer}"))?
+            .to_owned())
     }
 
     /// SIGTERM; gives the process's exit code.

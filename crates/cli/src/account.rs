@@ -3,7 +3,7 @@
 mod limits;
 
 use clap::Subcommand;
-use fanfare_client::{Client, time};
+use fanfare_client::Client;
 use fanfare_proto::v1;
 use jiff::Timestamp;
 
@@ -11,7 +11,7 @@ use self::limits::LimitsArguments;
 use crate::{
     age::{millis_until, relative},
     failure::Failure,
-    output::{OutputFields, OutputRecord},
+    output::OutputRecord,
     page::Limit,
     session::Session,
     terminal::say,
@@ -48,14 +48,6 @@ impl OutputRecord for v1::Account {
         let created = millis_until(self.create_time.as_ref(), Timestamp::now()).map(relative);
         vec![self.id.clone(), self.name.clone(), created.unwrap_or_default()]
     }
-
-    fn fields(&self) -> OutputFields {
-        OutputFields::new()
-            .with("id", &self.id)
-            .with("name", &self.name)
-            .with("createTime", &time::text(self.create_time.as_ref()))
-            .with("parentId", &self.parent_id)
-    }
 }
 
 pub(crate) async fn run(command: AccountCommand, session: &Session) -> Result<(), Failure> {
@@ -86,14 +78,15 @@ async fn create(name: String, parent_id: String, session: &Session) -> Result<()
 async fn delete(id: String, session: &Session) -> Result<(), Failure> {
     let attempted = format!("delete account {id}");
     let request = v1::DeleteAccountRequest { id: id.clone() };
-    session
+    let deleted = session
         .call(&attempted, async |client| client.accounts().delete_account(client.request(request)).await)
         .await?;
-    say(&format!("deleted account {id}; its keys are refused, and its deliveries end"));
-    say(
-        "its data leaves the disks with retention: by default events after 4 hours, attempts and dead letters after 7 days, errors and audit records after 23",
+    let summary = format!(
+        "deleted account {id}: its keys no longer work and its deliveries have stopped\n\
+         its data is removed as it expires (by default, events after 4 hours, attempts and dead letters after 7 days, \
+         and errors and audit records after 23 days)"
     );
-    Ok(())
+    session.output.done(&deleted, &summary)
 }
 
 async fn get(id: String, session: &Session) -> Result<(), Failure> {

@@ -3,17 +3,15 @@
 use std::time::Duration;
 
 use clap::Args;
-use fanfare_client::time;
-use fanfare_proto::v1::{self, AttemptOutcome, EventStatus};
+use fanfare_proto::v1::{self, AttemptOutcome};
 use serde_json::{Map, Value};
 
 use crate::{
     age::{ago, parse_time},
     failure::Failure,
-    output::{OutputFields, OutputRecord},
+    output::OutputRecord,
     page::Limit,
     session::Session,
-    terminal::say,
 };
 
 #[derive(Args, Debug)]
@@ -23,9 +21,6 @@ pub struct AttemptArguments {
     /// Only of events with this id
     #[arg(long, value_name = "ID")]
     event: Option<String>,
-    /// The event's source: also tell what has become of the event
-    #[arg(long, value_name = "URI", requires_all = ["event", "subscription"])]
-    source: Option<String>,
     /// Only those that failed
     #[arg(long)]
     failed: bool,
@@ -70,7 +65,7 @@ impl RangeArguments {
 }
 
 pub(crate) async fn attempts(arguments: AttemptArguments, session: &Session) -> Result<(), Failure> {
-    let AttemptArguments { list, event, source, failed } = arguments;
+    let AttemptArguments { list, event, failed } = arguments;
     let failures = [
         AttemptOutcome::Retry,
         AttemptOutcome::Throttled,
@@ -92,32 +87,7 @@ pub(crate) async fn attempts(arguments: AttemptArguments, session: &Session) -> 
         Ok((page.attempts, page.next_page_token))
     });
     let attempts = listed.await.map_err(|status| Failure::from_status("list attempts", &status))?;
-    session.output.list(&attempts)?;
-    let Some(event_source) = source else { return Ok(()) };
-    let request = v1::GetEventStatusRequest {
-        subscription_id: wanted.subscription_id,
-        event_source,
-        event_id: wanted.event_id,
-    };
-    let found = client.activity().get_event_status(client.request(request)).await;
-    let is_listed = failed || attempts.iter().any(|attempt| attempt.outcome() == AttemptOutcome::Delivered);
-    let status =
-        found.map_err(|status| Failure::from_status("get the event's status", &status))?.get_ref().status();
-    if session.output.is_json() {
-        let name = status.as_str_name().trim_start_matches("EVENT_STATUS_").to_lowercase();
-        return session.output.fields(OutputFields::new().with("eventStatus", &name));
-    }
-    say(match status {
-        EventStatus::Delivered if is_listed => "delivered",
-        EventStatus::Delivered => "delivered, attempt not kept",
-        EventStatus::Pending => "pending",
-        EventStatus::DeadLettered => "given up: see `fanfare deadletter list`",
-        EventStatus::NotMatched => "not chosen by the subscription",
-        EventStatus::Unspecified => {
-            "its outcome is not known: it has left the log, or the subscription is newer"
-        }
-    });
-    Ok(())
+    session.output.list(&attempts)
 }
 
 pub(crate) async fn errors(arguments: RouteArguments, session: &Session) -> Result<(), Failure> {
@@ -163,26 +133,6 @@ impl OutputRecord for v1::Attempt {
             self.failure.clone(),
         ]
     }
-
-    fn fields(&self) -> OutputFields {
-        let position = self.position.unwrap_or_default();
-        OutputFields::new()
-            .with("time", &time::text(self.time.as_ref()))
-            .with("subscriptionId", &self.subscription_id)
-            .with("sinkId", &self.sink_id)
-            .with("eventId", &self.event_id)
-            .with("eventSource", &self.event_source)
-            .with("eventType", &self.event_type)
-            .with("partition", &position.partition)
-            .with("offset", &position.offset)
-            .with("appendTime", &time::text(self.append_time.as_ref()))
-            .with("outcome", self.outcome().as_str_name())
-            .with("durationMs", &duration_ms(self))
-            .with("httpStatus", &self.http_status)
-            .with("failure", &self.failure)
-            .with("answer", &self.answer)
-            .with("omitted", &self.omitted)
-    }
 }
 
 fn duration_ms(attempt: &v1::Attempt) -> f64 {
@@ -202,18 +152,6 @@ impl OutputRecord for v1::ErrorRecord {
             self.message.clone(),
         ]
     }
-
-    fn fields(&self) -> OutputFields {
-        OutputFields::new()
-            .with("time", &time::text(self.time.as_ref()))
-            .with("subscriptionId", &self.subscription_id)
-            .with("sinkId", &self.sink_id)
-            .with("code", &self.code)
-            .with("warning", &self.warning)
-            .with("message", &self.message)
-            .with("count", &self.count)
-            .with("firstTime", &time::text(self.first_time.as_ref()))
-    }
 }
 
 impl OutputRecord for v1::AuditRecord {
@@ -232,19 +170,6 @@ impl OutputRecord for v1::AuditRecord {
             change += &format!(" (after {} changes without a record)", self.omitted);
         }
         vec![ago(self.time.as_ref()), self.key_id.clone(), self.kind.clone(), self.name.clone(), change]
-    }
-
-    fn fields(&self) -> OutputFields {
-        OutputFields::new()
-            .with("time", &time::text(self.time.as_ref()))
-            .with("keyId", &self.key_id)
-            .with("keyAccountId", &self.key_account_id)
-            .with("accountId", &self.account_id)
-            .with("kind", &self.kind)
-            .with("name", &self.name)
-            .with("before", &object(&self.before))
-            .with("after", &object(&self.after))
-            .with("omitted", &self.omitted)
     }
 }
 

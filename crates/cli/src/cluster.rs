@@ -11,8 +11,8 @@ use fanfare_proto::v1::{
 };
 use tokio::time::{Instant, sleep};
 
-use self::status::{NodeLine, PartitionLine, summary};
-use crate::{failure::Failure, output::OutputFields, session::Session, terminal::say};
+use self::status::{NodeLine, summary};
+use crate::{failure::Failure, session::Session, terminal::say};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -84,7 +84,7 @@ pub(crate) async fn run(command: ClusterCommand, session: &Session) -> Result<()
         ClusterCommand::Status { partitions: false } => status(session).await,
         ClusterCommand::Status { partitions: true } => {
             let cluster = get(session).await?;
-            session.output.list(&cluster.partitions.iter().map(PartitionLine).collect::<Vec<_>>())
+            session.output.list(&cluster.partitions)
         }
         ClusterCommand::Drain { node, no_wait } => drain(&node, !no_wait, session).await,
         ClusterCommand::Remove { node } => remove(&node, session).await,
@@ -94,10 +94,11 @@ pub(crate) async fn run(command: ClusterCommand, session: &Session) -> Result<()
         ClusterCommand::Replace { node, address, no_wait } => {
             let id = node_id(&node, &get(session).await?)?;
             let expected = replace("replace", id, address.unwrap_or_default(), session).await?;
-            say(&format!(
-                "node {} is expected at {} in the place of node {id}: start it there with an empty data directory",
+            let summary = format!(
+                "node {} will replace node {id}: start it at {} with an empty data directory",
                 expected.id, expected.address
-            ));
+            );
+            session.output.done(&expected, &summary)?;
             if no_wait { Ok(()) } else { wait_for(expected.id, session).await }
         }
     }
@@ -113,41 +114,34 @@ async fn get(session: &Session) -> Result<GetClusterResponse, Failure> {
 
 async fn status(session: &Session) -> Result<(), Failure> {
     let cluster = get(session).await?;
-    let lines: Vec<_> = cluster.nodes.iter().map(|node| NodeLine::of(node, &cluster)).collect();
-    session.output.list(&lines)?;
-    if !session.output.is_json() {
-        say(&summary(&cluster));
+    if session.output.is_json() {
+        return session.output.record(&cluster);
     }
+    let lines: Vec<_> = cluster.nodes.iter().map(|node| NodeLine::of(node, &cluster)).collect();
+    session.output.table(&lines)?;
+    say(&summary(&cluster));
     Ok(())
 }
 
 async fn drain(node: &str, waits: bool, session: &Session) -> Result<(), Failure> {
     let id = node_id(node, &get(session).await?)?;
     let request = DrainNodeRequest { id };
-    session
+    let response = session
         .call(&format!("drain node {id}"), async |client| {
             client.cluster().drain_node(client.request(request)).await
         })
         .await?;
     if waits {
         wait_until_drained(id, session).await?;
-        return ended(
-            session,
-            OutputFields::new().with("drained", &id),
-            &format!("node {id} leads nothing: stop it when you like"),
-        );
+        return session.output.done(&response, &format!("node {id} leads nothing: stop it when you like"));
     }
-    ended(
-        session,
-        OutputFields::new().with("draining", &id),
-        &format!("other nodes are to lead what node {id} leads"),
-    )
+    session.output.done(&response, &format!("other nodes are to lead what node {id} leads"))
 }
 
 async fn undrain(node: &str, session: &Session) -> Result<(), Failure> {
     let id = node_id(node, &get(session).await?)?;
     let request = UndrainNodeRequest { id };
-    session
+    let response = session
         .call(&format!("undrain node {id}"), async |client| {
             client.cluster().undrain_node(client.request(request)).await
         })
@@ -155,19 +149,18 @@ async fn undrain(node: &str, session: &Session) -> Result<(), Failure> {
     let told = format!(
         "node {id} may lead again: it gets its partitions back one by one, the first after half a minute"
     );
-    ended(session, OutputFields::new().with("undrained", &id), &told)
+    session.output.done(&response, &told)
 }
 
 async fn transfer_leader(partition: String, to: &str, session: &Session) -> Result<(), Failure> {
     let node_id = node_id(to, &get(session).await?)?;
     let told = format!("node {node_id} leads {partition}, now and whenever it can");
-    let fields = OutputFields::new().with("partition", &partition).with("leader", &node_id);
     let attempted = format!("transfer the leadership of {partition}");
     let request = TransferLeadershipRequest { partition, node_id };
-    session
+    let response = session
         .call(&attempted, async |client| client.cluster().transfer_leadership(client.request(request)).await)
         .await?;
-    ended(session, fields, &told)
+    session.output.done(&response, &told)
 }
 
 async fn upgrade(session: &Session) -> Result<(), Failure> {
@@ -177,16 +170,7 @@ async fn upgrade(session: &Session) -> Result<(), Failure> {
         })
         .await?;
     let told = format!("the cluster is at format version {}", upgraded.format_version);
-    ended(session, OutputFields::new().with("formatVersion", &upgraded.format_version), &told)
-}
-
-/// The end of a command: in words for people, as `fields` for programs.
-fn ended(session: &Session, fields: OutputFields, told: &str) -> Result<(), Failure> {
-    if session.output.is_json() {
-        return session.output.fields(fields);
-    }
-    say(told);
-    Ok(())
+    session.output.done(&upgraded, &told)
 }
 
 /// Returns when other nodes lead everything.
@@ -231,7 +215,7 @@ async fn remove(node: &str, session: &Session) -> Result<(), Failure> {
         "node {id} is refused from now on; both others are needed until an empty node starts at {}",
         place.address
     );
-    ended(session, OutputFields::new().with("removed", &id).with("expected", &place.id), &told)
+    session.output.done(&place, &told)
 }
 
 async fn replace(verb: &str, id: u64, address: String, session: &Session) -> Result<ClusterNode, Failure> {

@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use serde::Serialize;
 
 use crate::{
     context::{self, Context, ContextError, check_name},
     failure::Failure,
-    output::{Output, OutputFields, OutputRecord},
+    output::{Output, OutputFields, OutputRecord, json_text},
     session::GlobalOptions,
     terminal::say,
 };
@@ -57,6 +58,7 @@ pub struct AddContextArguments {
 }
 
 /// A context as it is shown.
+#[derive(Serialize)]
 struct ShownContext {
     name: String,
     selected: bool,
@@ -79,14 +81,6 @@ impl OutputRecord for ShownContext {
         let mark = if self.selected { "*" } else { "" };
         vec![mark.to_owned(), self.name.clone(), self.addr.clone(), self.key.clone()]
     }
-
-    fn fields(&self) -> OutputFields {
-        OutputFields::new()
-            .with("name", &self.name)
-            .with("selected", &self.selected)
-            .with("addr", &self.addr)
-            .with("key", &self.key)
-    }
 }
 
 pub(crate) fn run(command: ContextCommand, global: &GlobalOptions, output: Output) -> Result<(), Failure> {
@@ -104,7 +98,11 @@ fn list(path: &Path, output: Output) -> Result<(), Failure> {
     let saved = context::read(path).map_err(|error| Failure::from_context(&error))?;
     let current = saved.current.as_deref();
     let shown = saved.contexts.iter().map(|(name, context)| ShownContext::new(name, current, context));
-    output.list(&shown.collect::<Vec<_>>())
+    let shown: Vec<_> = shown.collect();
+    if output.is_json() {
+        return shown.iter().try_for_each(|context| output.line(&json_text(context)));
+    }
+    output.table(&shown)
 }
 
 fn select(path: &Path, name: &str) -> Result<(), Failure> {
@@ -129,7 +127,11 @@ fn show(path: &Path, arguments: &ShowContextArguments, output: Output) -> Result
         shown.key = key;
     }
     let ca = context.ca.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
-    output.fields(shown.fields().with("ca", &ca).with("file", &path.display().to_string()))
+    let fields = OutputFields::new()
+        .with("name", &shown.name)
+        .with("selected", &shown.selected)
+        .with("addr", &shown.addr);
+    output.fields(fields.with("key", &shown.key).with("ca", &ca).with("file", &path.display().to_string()))
 }
 
 fn add(path: &Path, arguments: AddContextArguments, global: &GlobalOptions) -> Result<(), Failure> {

@@ -3,17 +3,9 @@
 mod redrive;
 
 use clap::{Args, Subcommand};
-use fanfare_api::cloud_event::CloudEventJson;
-use fanfare_client::time;
 use fanfare_proto::v1;
 
-use crate::{
-    age::ago,
-    failure::Failure,
-    output::{OutputFields, OutputRecord},
-    page::Limit,
-    session::Session,
-};
+use crate::{age::ago, failure::Failure, output::OutputRecord, page::Limit, session::Session};
 
 #[derive(Debug, Subcommand)]
 pub enum DeadLetterCommand {
@@ -66,23 +58,6 @@ impl OutputRecord for v1::DeadLetter {
             event.map(|event| event.r#type.clone()).unwrap_or_default(),
             event.map(|event| event.id.clone()).unwrap_or_default(),
         ]
-    }
-
-    fn fields(&self) -> OutputFields {
-        let fields = OutputFields::new()
-            .with("id", &self.id)
-            .with("subscriptionId", &self.subscription_id)
-            .with("reason", &self.reason)
-            .with("detail", &self.detail)
-            .with("attempts", &self.attempts)
-            .with("time", &time::text(self.time.as_ref()));
-        let Some(stored) = &self.event else { return fields };
-        let position = stored.position.unwrap_or_default();
-        fields
-            .with("partition", &position.partition)
-            .with("offset", &position.offset)
-            .with("appendTime", &time::text(stored.append_time.as_ref()))
-            .with("event", &stored.event.as_ref().map(CloudEventJson))
     }
 }
 

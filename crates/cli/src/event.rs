@@ -1,16 +1,13 @@
 //! `fanfare event`: follow the log, or find one event in it.
 
 use clap::{Args, Subcommand};
-use fanfare_api::cloud_event::CloudEventJson;
-use fanfare_client::time;
+use fanfare_api::json::to_json;
 use fanfare_client::{Client, DEFAULT_SOURCE};
 use fanfare_proto::v1;
-use serde::Serialize;
 use tonic::Code;
 
 use crate::{
     failure::{Exit, Failure},
-    output::json_text,
     session::Session,
     start::StartArgument,
 };
@@ -21,6 +18,14 @@ pub enum EventCommand {
     Tail(TailArguments),
     /// Print one event
     Get(GetEventArguments),
+    /// Show whether a subscription has delivered an event
+    Status {
+        #[command(flatten)]
+        event: GetEventArguments,
+        /// The subscription to check
+        #[arg(long)]
+        subscription: String,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -51,32 +56,11 @@ pub struct GetEventArguments {
     source: String,
 }
 
-/// A stored event as it is printed: its position, and the event in CloudEvents' JSON format.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct EventLine<'a> {
-    partition: u32,
-    offset: u64,
-    append_time: String,
-    event: Option<CloudEventJson<'a>>,
-}
-
-/// A stored event on one line.
-pub(crate) fn json_line(stored: &v1::StoredEvent) -> String {
-    let v1::Position { partition, offset } = stored.position.unwrap_or_default();
-    let line = EventLine {
-        partition,
-        offset,
-        append_time: time::text(stored.append_time.as_ref()),
-        event: stored.event.as_ref().map(CloudEventJson),
-    };
-    json_text(&line)
-}
-
 pub(crate) async fn run(command: EventCommand, session: &Session) -> Result<(), Failure> {
     match command {
         EventCommand::Tail(arguments) => tail(arguments, session).await,
         EventCommand::Get(arguments) => get(arguments, session).await,
+        EventCommand::Status { event, subscription } => status(event, subscription, session).await,
     }
 }
 
@@ -101,7 +85,7 @@ async fn tail(arguments: TailArguments, session: &Session) -> Result<(), Failure
             response = stream.message() => response.map_err(failed)?,
         };
         let Some(response) = response else { return Ok(()) };
-        response.events.iter().try_for_each(|stored| session.output.line(&json_line(stored)))?;
+        response.events.iter().try_for_each(|stored| session.output.line(&to_json(stored)))?;
     }
 }
 
@@ -133,7 +117,28 @@ async fn get(arguments: GetEventArguments, session: &Session) -> Result<(), Fail
             })
         })?;
     match response.event {
-        Some(stored) => session.output.line(&json_line(&stored)),
+        Some(stored) => session.output.line(&to_json(&stored)),
         None => Err(Failure::incomplete(&attempted)),
     }
+}
+
+async fn status(event: GetEventArguments, subscription_id: String, session: &Session) -> Result<(), Failure> {
+    let attempted = format!("get the status of event {}", event.id);
+    let request =
+        v1::GetEventStatusRequest { subscription_id, event_source: event.source, event_id: event.id };
+    let found = session
+        .call(&attempted, async |client| client.activity().get_event_status(client.request(request)).await)
+        .await?;
+    if session.output.is_json() {
+        return session.output.record(&found);
+    }
+    session.output.line(match found.status() {
+        v1::EventStatus::Delivered => "delivered",
+        v1::EventStatus::Pending => "pending",
+        v1::EventStatus::DeadLettered => "dead-lettered: see `fanfare deadletter list`",
+        v1::EventStatus::NotMatched => "not matched by the subscription",
+        v1::EventStatus::Unspecified => {
+            "unknown: the event has expired, or it is older than the subscription"
+        }
+    })
 }

@@ -3,16 +3,11 @@
 mod twilio;
 
 use clap::{Args, Subcommand, ValueEnum};
-use fanfare_client::{Client, time};
+use fanfare_client::Client;
 use fanfare_proto::v1::{self, EventTypeStatus};
 use prost_types::FieldMask;
 
-use crate::{
-    failure::Failure,
-    output::{OutputFields, OutputRecord},
-    page::Limit,
-    session::Session,
-};
+use crate::{failure::Failure, output::OutputRecord, page::Limit, session::Session};
 
 #[derive(Debug, Subcommand)]
 pub enum EventTypeCommand {
@@ -96,20 +91,6 @@ impl OutputRecord for v1::EventType {
     fn row(&self) -> Vec<String> {
         let status = self.status().as_str_name().trim_start_matches("EVENT_TYPE_STATUS_").to_lowercase();
         vec![self.name.clone(), status, self.schema_id.clone(), self.description.clone()]
-    }
-
-    fn fields(&self) -> OutputFields {
-        OutputFields::new()
-            .with("name", &self.name)
-            .with("description", &self.description)
-            .with("schemaId", &self.schema_id)
-            .with("status", &self.status().as_str_name())
-            .with("system", &self.system)
-            .with("sinkKinds", &self.sink_kinds)
-            .with("createTime", &time::text(self.create_time.as_ref()))
-            .with("updateTime", &time::text(self.update_time.as_ref()))
-            .with("etag", &self.etag)
-            .with("accountId", &self.account_id)
     }
 }
 
@@ -202,10 +183,10 @@ async fn update(arguments: UpdateArguments, session: &Session) -> Result<(), Fai
 async fn delete(name: String, session: &Session) -> Result<(), Failure> {
     let attempted = format!("delete event type {name}");
     let request = v1::DeleteEventTypeRequest { name: name.clone(), etag: String::new() };
-    session
+    let deleted = session
         .call(&attempted, async |client| {
             client.event_types().delete_event_type(client.request(request)).await
         })
         .await?;
-    session.output.ended("deleted", "event type", &name)
+    session.output.done(&deleted, &format!("deleted event type {name}"))
 }

@@ -1,14 +1,14 @@
 //! `fanfare key`: API keys of an account.
 
 use clap::{Args, Subcommand, ValueEnum};
-use fanfare_client::{Client, time};
+use fanfare_client::Client;
 use fanfare_proto::v1;
 use jiff::Timestamp;
 
 use crate::{
     age::{millis_until, relative},
     failure::Failure,
-    output::{OutputFields, OutputRecord},
+    output::OutputRecord,
     page::Limit,
     session::Session,
     terminal::say,
@@ -99,20 +99,6 @@ impl OutputRecord for v1::ApiKey {
         let created = millis_until(self.create_time.as_ref(), now).map(relative).unwrap_or_default();
         vec![self.id.clone(), role_name(self).to_owned(), state(self, now), created, self.description.clone()]
     }
-
-    fn fields(&self) -> OutputFields {
-        OutputFields::new()
-            .with("id", &self.id)
-            .with("description", &self.description)
-            .with("role", role_name(self))
-            .with("expireTime", &time::text(self.expire_time.as_ref()))
-            .with("createTime", &time::text(self.create_time.as_ref()))
-            .with("revokeTime", &time::text(self.revoke_time.as_ref()))
-            .with("successorId", &self.successor_id)
-            .with("etag", &self.etag)
-            .with("accountId", &self.account_id)
-            .with("signsWebhooks", &self.signs_webhooks)
-    }
 }
 
 /// Rest of the key's life.
@@ -159,13 +145,13 @@ async fn create(arguments: CreateKeyArguments, session: &Session) -> Result<(), 
             client.api_keys().create_api_key(client.request(request.clone())).await
         })
         .await?;
-    let key = created.api_key.ok_or_else(|| Failure::incomplete(attempted))?;
-    show_new(&key, &created.secret, session)
+    session.output.record(&created)?;
+    explain_secret(&created.api_key.unwrap_or_default(), &created.secret);
+    Ok(())
 }
 
-/// Shows a key that was just made. Only the first answer has its secret: the node keeps a hash.
-fn show_new(key: &v1::ApiKey, secret: &str, session: &Session) -> Result<(), Failure> {
-    session.output.fields(key.fields().with("key", secret))?;
+/// Explains what to do with a new key. A retried request returns no secret, because the node stores only a hash.
+fn explain_secret(key: &v1::ApiKey, secret: &str) {
     if secret.is_empty() {
         say("the key was made, but the answer that had it was lost");
         say(&format!("next: fanfare key rotate {} --expire-after-hours 0", key.id));
@@ -175,7 +161,6 @@ fn show_new(key: &v1::ApiKey, secret: &str, session: &Session) -> Result<(), Fai
             "next: send it as `authorization: Bearer KEY`, or save it with `fanfare context add NAME --addr URL --key-file -`",
         );
     }
-    Ok(())
 }
 
 async fn get(id: String, session: &Session) -> Result<(), Failure> {
@@ -212,17 +197,18 @@ async fn rotate(id: String, expire_after_hours: u16, session: &Session) -> Resul
             client.api_keys().rotate_api_key(client.request(request.clone())).await
         })
         .await?;
-    let key = rotated.api_key.ok_or_else(|| Failure::incomplete(&attempted))?;
-    show_new(&key, &rotated.secret, session)
+    session.output.record(&rotated)?;
+    explain_secret(&rotated.api_key.unwrap_or_default(), &rotated.secret);
+    Ok(())
 }
 
 async fn revoke(id: String, session: &Session) -> Result<(), Failure> {
     let attempted = format!("revoke key {id}");
     let request = v1::RevokeApiKeyRequest { id: id.clone(), etag: String::new() };
-    session
+    let revoked = session
         .call(&attempted, async |client| client.api_keys().revoke_api_key(client.request(request)).await)
         .await?;
-    session.output.ended("revoked", "key", &id)
+    session.output.done(&revoked.api_key.unwrap_or_default(), &format!("revoked key {id}"))
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ use url::Url;
 
 use crate::{
     context,
-    event::{check_types, json_line},
+    event::check_types,
     failure::{Exit, Failure},
     output::{Output, OutputFields},
     session::Session,
@@ -115,7 +115,7 @@ async fn show(
     let Some(event) = &stored.event else { return Ok(()) };
     let Some(forwarder) = forwarder else {
         return if output.is_json() {
-            output.line(&json_line(stored))
+            output.record(stored)
         } else {
             let v1::Position { partition, offset } = stored.position.unwrap_or_default();
             let position = format!("{partition}@{offset}");

@@ -1,12 +1,17 @@
-//! Output on stdout: tables for people, or JSON for programs, one value per line.
+//! Writes command output to stdout, as tables or as one JSON value per line.
 //!
-//! JSON names are those of the protobuf JSON mapping; 64-bit numbers stay numbers.
+//! API messages are written in the same JSON form that the JSON API returns.
 
 use std::{
     collections::BTreeMap,
     io::{self, Write},
 };
 
+use fanfare_api::{
+    ApiMessage, FieldExt,
+    json::{MessageJson, to_json},
+    reflect::{DynamicMessage, EnumDescriptor, ReflectMessage},
+};
 use jiff::Timestamp;
 use serde::{Serialize, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
@@ -17,17 +22,15 @@ use crate::{
     terminal::{Format, printable, say},
 };
 
-/// Something the API returns, as it is shown.
+/// A row of a list. Only the choice of columns is written by hand.
 pub(crate) trait OutputRecord {
-    /// Headings of a list.
+    /// The column headings.
     const COLUMNS: &'static [&'static str];
-    /// Cells under the headings.
+    /// Returns one cell for each column.
     fn row(&self) -> Vec<String>;
-    /// All fields.
-    fn fields(&self) -> OutputFields;
 }
 
-/// Names and values of one JSON object, in the order they are shown.
+/// An ordered JSON object, for output that is not an API message.
 #[derive(Debug, Default)]
 pub(crate) struct OutputFields(Vec<(&'static str, Box<RawValue>)>);
 
@@ -72,12 +75,15 @@ impl Output {
         self.format == Format::Json
     }
 
-    /// One record: its fields below each other, or one JSON object.
-    pub(crate) fn record(self, record: &impl OutputRecord) -> Result<(), Failure> {
-        self.fields(record.fields())
+    /// Writes one message, with one field per line or as a JSON object.
+    pub(crate) fn record(self, message: &impl ApiMessage) -> Result<(), Failure> {
+        if self.is_json() {
+            return self.line(&to_json(message));
+        }
+        self.rows(message_rows("", &message.to_dynamic(), Timestamp::now()))
     }
 
-    /// The same for what is not a record.
+    /// Writes an object that is not an API message, in the same way as [`Self::record`].
     pub(crate) fn fields(self, fields: OutputFields) -> Result<(), Failure> {
         if self.is_json() {
             return self.line(&json_text(&fields));
@@ -86,22 +92,27 @@ impl Output {
         self.rows(fields.0.iter().flat_map(|(name, value)| field_rows(name, value, now)).collect())
     }
 
-    /// Many records: a table, or a JSON object per line.
-    pub(crate) fn list<T: OutputRecord>(self, records: &[T]) -> Result<(), Failure> {
+    /// Writes messages as a table, or as one JSON object per line.
+    pub(crate) fn list<T: OutputRecord + ApiMessage>(self, messages: &[T]) -> Result<(), Failure> {
         if self.is_json() {
-            return records.iter().try_for_each(|record| self.record(record));
+            return messages.iter().try_for_each(|message| self.record(message));
         }
+        self.table(messages)
+    }
+
+    /// Writes a table, regardless of the format.
+    pub(crate) fn table<T: OutputRecord>(self, records: &[T]) -> Result<(), Failure> {
         let mut rows = vec![T::COLUMNS.iter().map(|&heading| heading.to_owned()).collect()];
         rows.extend(records.iter().map(T::row));
         self.rows(rows)
     }
 
-    /// The end of something, told in words to people, and as `{deed: name}` to programs.
-    pub(crate) fn ended(self, deed: &'static str, noun: &str, name: &str) -> Result<(), Failure> {
+    /// Reports a completed action: `response` as JSON, or `summary` on stderr.
+    pub(crate) fn done(self, response: &impl ApiMessage, summary: &str) -> Result<(), Failure> {
         if self.is_json() {
-            return self.fields(OutputFields::new().with(deed, name));
+            return self.record(response);
         }
-        say(&format!("{deed} {noun} {name}"));
+        say(summary);
         Ok(())
     }
 
@@ -138,6 +149,34 @@ fn aligned(rows: &[Vec<String>]) -> Vec<String> {
             cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
         })
         .collect()
+}
+
+/// Returns a name and a value for each non-empty field in the JSON form of `message`. Nested messages are flattened.
+fn message_rows(prefix: &str, message: &DynamicMessage, now: Timestamp) -> Vec<Vec<String>> {
+    let json: BTreeMap<String, Box<RawValue>> =
+        serde_json::from_str(&MessageJson(message).to_string()).expect("a message is a JSON object");
+    let mut rows = Vec::new();
+    for field in message.descriptor().fields() {
+        let Some(raw) = json.get(field.json_name()) else { continue };
+        let (name, value) = (format!("{prefix}{}", field.json_name()), message.get_field(&field));
+        if let Some(nested) = field.nested().and(value.as_message()) {
+            rows.extend(message_rows(&format!("{name}."), nested, now));
+        } else if let Some((values, number)) = field.kind().as_enum().zip(value.as_enum_number()) {
+            rows.extend((number != 0).then(|| vec![name, enum_name(values, number)]));
+        } else {
+            rows.extend(field_rows(&name, raw, now));
+        }
+    }
+    rows
+}
+
+/// Returns the name of an enum value in lower case, without the prefix that it shares with the zero value.
+fn enum_name(values: &EnumDescriptor, number: i32) -> String {
+    let Some(value) = values.get_value(number) else { return number.to_string() };
+    value
+        .name()
+        .trim_start_matches(values.default_value().name().trim_end_matches("UNSPECIFIED"))
+        .to_lowercase()
 }
 
 /// The rows of one field for people: an object has one for each field of its own. What is empty has none.
@@ -180,7 +219,10 @@ fn first_line(text: &str) -> String {
 fn list_item(name: &str, value: &RawValue, now: Timestamp) -> String {
     match serde_json::from_str::<BTreeMap<String, Box<RawValue>>>(value.get()) {
         Ok(inner) => {
-            let fields = inner.iter().map(|(field, value)| format!("{field}={}", cell(field, value, now)));
+            let fields = inner.iter().map(|(field, value)| match value.get() {
+                "{}" => field.clone(),
+                _ => format!("{field}={}", cell(field, value, now)),
+            });
             fields.collect::<Vec<_>>().join(" ")
         }
         Err(_) => cell(name, value, now),
@@ -189,12 +231,31 @@ fn list_item(name: &str, value: &RawValue, now: Timestamp) -> String {
 
 #[cfg(test)]
 mod tests {
+    use fanfare_proto::v1;
+
     use super::*;
 
     #[test]
     fn columns_line_up_and_lines_do_not_end_in_blanks() {
         let rows = [["ID", "NAME"], ["é", "x"], ["longer", ""]].map(|row| row.map(str::to_owned).to_vec());
         assert_eq!(aligned(&rows), ["ID      NAME", "é       x", "longer"]);
+    }
+
+    #[test]
+    fn a_message_is_flattened_with_short_enum_names_and_ages() {
+        let api_key = v1::ApiKey {
+            role: v1::Role::Admin.into(),
+            create_time: Some(prost_types::Timestamp { seconds: 60, nanos: 0 }),
+            ..Default::default()
+        };
+        let created = v1::CreateApiKeyResponse { api_key: Some(api_key), secret: "s".to_owned() };
+        let expected = [
+            ["apiKey.role", "admin"],
+            ["apiKey.createTime", "1970-01-01T00:01:00Z (5s ago)"],
+            ["apiKey.signsWebhooks", "false"],
+            ["secret", "s"],
+        ];
+        assert_eq!(message_rows("", &created.to_dynamic(), Timestamp::from_second(65).unwrap()), expected);
     }
 
     #[test]

@@ -3,9 +3,11 @@
 use std::{io, path::Path, time::Duration};
 
 use clap::Args;
+use fanfare_api::{ApiMessage, json::MessageJson};
 use fanfare_client::{Acknowledgement, DEFAULT_SOURCE, EventBuilder, PublishStream, Stored, Wait};
 use fanfare_proto::{cloudevents::v1::CloudEvent, v1};
 use jiff::Timestamp;
+use serde::Serialize;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, BufReader, Stdin},
     sync::watch,
@@ -16,7 +18,7 @@ use tonic_types::StatusExt;
 
 use crate::{
     failure::{Exit, Failure},
-    output::{Output, OutputFields},
+    output::{Output, json_text},
     session::Session,
     terminal::say,
 };
@@ -367,18 +369,20 @@ fn not_json(error: &serde_json::Error) -> Failure {
     )
 }
 
+/// The publish response, plus the event id, which the CLI may have generated.
+#[derive(Serialize)]
+struct Published<'a> {
+    id: &'a str,
+    #[serde(flatten)]
+    response: MessageJson<'a>,
+}
+
 fn print_stored(output: Output, id: &str, stored: Stored, elapsed: Duration) -> Result<(), Failure> {
     let Stored { partition, offset, duplicate } = stored;
     let elapsed_ms = elapsed.as_secs_f64() * 1000.0;
     if output.is_json() {
-        return output.fields(
-            OutputFields::new()
-                .with("partition", &partition)
-                .with("offset", &offset)
-                .with("id", &id)
-                .with("duplicate", &duplicate)
-                .with("committedMs", &((elapsed_ms * 1000.0).round() / 1000.0)),
-        );
+        let response = v1::PublishResponse { position: Some(v1::Position { partition, offset }), duplicate };
+        return output.line(&json_text(&Published { id, response: MessageJson(&response.to_dynamic()) }));
     }
     let note = if duplicate { " (duplicate: stored before)" } else { "" };
     output.line(&format!("{partition}@{offset}  id={id}  committed in {elapsed_ms:.1} ms{note}"))

@@ -3,17 +3,12 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use fanfare_client::{Client, time};
+use fanfare_client::Client;
 use fanfare_proto::v1;
 use prost_types::FieldMask;
 
 use crate::{
-    age::ago,
-    failure::Failure,
-    output::{OutputFields, OutputRecord},
-    page::Limit,
-    publish::read_file,
-    session::Session,
+    age::ago, failure::Failure, output::OutputRecord, page::Limit, publish::read_file, session::Session,
     terminal::say,
 };
 
@@ -120,17 +115,6 @@ impl OutputRecord for v1::Schema {
         let created = ago(self.create_time.as_ref());
         vec![self.id.clone(), self.latest_version.to_string(), created, self.description.clone()]
     }
-
-    fn fields(&self) -> OutputFields {
-        OutputFields::new()
-            .with("id", &self.id)
-            .with("description", &self.description)
-            .with("latestVersion", &self.latest_version)
-            .with("compatibility", &self.compatibility().as_str_name().trim_start_matches("COMPATIBILITY_"))
-            .with("createTime", &time::text(self.create_time.as_ref()))
-            .with("etag", &self.etag)
-            .with("accountId", &self.account_id)
-    }
 }
 
 impl OutputRecord for v1::SchemaVersion {
@@ -139,15 +123,6 @@ impl OutputRecord for v1::SchemaVersion {
     fn row(&self) -> Vec<String> {
         let created = ago(self.create_time.as_ref());
         vec![self.schema_id.clone(), self.version.to_string(), created, self.dataschema.clone()]
-    }
-
-    fn fields(&self) -> OutputFields {
-        OutputFields::new()
-            .with("schemaId", &self.schema_id)
-            .with("version", &self.version)
-            .with("document", &self.document)
-            .with("createTime", &time::text(self.create_time.as_ref()))
-            .with("dataschema", &self.dataschema)
     }
 }
 
@@ -196,7 +171,7 @@ async fn add_version(arguments: AddArguments, session: &Session) -> Result<(), F
             client.schemas().create_schema_version(client.request(request.clone())).await
         })
         .await?;
-    session.output.record(&created.version.ok_or_else(|| Failure::incomplete(&attempted))?)?;
+    session.output.record(&created)?;
     if !created.subscription_ids.is_empty() {
         let subscriptions = created.subscription_ids.join(", ");
         say(&format!(
@@ -274,8 +249,8 @@ async fn list_versions(id: &str, limit: &Limit, session: &Session) -> Result<(),
 async fn delete(id: String, session: &Session) -> Result<(), Failure> {
     let attempted = format!("delete schema {id}");
     let request = v1::DeleteSchemaRequest { id: id.clone(), etag: String::new() };
-    session
+    let deleted = session
         .call(&attempted, async |client| client.schemas().delete_schema(client.request(request)).await)
         .await?;
-    session.output.ended("deleted", "schema", &id)
+    session.output.done(&deleted, &format!("deleted schema {id}"))
 }

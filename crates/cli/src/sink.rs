@@ -4,17 +4,11 @@ mod certificates;
 mod update;
 
 use clap::{Args, Subcommand, ValueEnum};
-use fanfare_client::{Client, time};
+use fanfare_client::Client;
 use fanfare_proto::v1::{self, sink::Kind};
 
 use self::certificates::CertificateArguments;
-use crate::{
-    failure::Failure,
-    output::{OutputFields, OutputRecord},
-    page::Limit,
-    session::Session,
-    terminal::say,
-};
+use crate::{failure::Failure, output::OutputRecord, page::Limit, session::Session, terminal::say};
 
 #[derive(Debug, Subcommand)]
 pub enum SinkCommand {
@@ -195,97 +189,6 @@ impl OutputRecord for v1::Sink {
         };
         vec![self.id.clone(), kind.to_owned(), destination, self.description.clone()]
     }
-
-    fn fields(&self) -> OutputFields {
-        let fields = OutputFields::new().with("id", &self.id).with("description", &self.description);
-        let fields = match &self.kind {
-            Some(Kind::Webhook(webhook)) => fields.with("webhook", &webhook_fields(webhook)),
-            Some(Kind::Kinesis(kinesis)) => fields.with("kinesis", &kinesis_fields(kinesis)),
-            Some(Kind::Segment(segment)) => fields.with("segment", &segment_fields(segment)),
-            None => fields,
-        };
-        let fields = match self.delivery.filter(|delivery| *delivery != v1::DeliverySettings::default()) {
-            Some(delivery) => fields.with("delivery", &delivery_fields(&delivery)),
-            None => fields,
-        };
-        fields
-            .with("createTime", &time::text(self.create_time.as_ref()))
-            .with("updateTime", &time::text(self.update_time.as_ref()))
-            .with("etag", &self.etag)
-            .with("accountId", &self.account_id)
-    }
-}
-
-fn webhook_fields(webhook: &v1::WebhookSink) -> OutputFields {
-    let fields = OutputFields::new()
-        .with("destination", &webhook.destination)
-        .with("method", method_name(webhook))
-        .with("headers", &Vec::from_iter(webhook.headers.iter().map(|header| &header.name)))
-        .with("batchEvents", &webhook.batch_events)
-        .with("batchEventsMax", &webhook.batch_events_max);
-    let times = [
-        ("previousSecretExpireTime", &webhook.previous_secret_expire_time),
-        ("clientCertificateExpireTime", &webhook.client_certificate_expire_time),
-    ];
-    let certificates =
-        [("caCertificates", &webhook.ca_certificates), ("clientCertificate", &webhook.client_certificate)];
-    let certificates = certificates.into_iter().filter(|(_, pem)| !pem.is_empty());
-    let fields = certificates.fold(fields, |fields, (name, pem)| fields.with(name, pem));
-    let times = times.into_iter().filter(|(_, time)| time.is_some());
-    let fields = times.fold(fields, |fields, (name, time)| fields.with(name, &time::text(time.as_ref())));
-    let fields = if webhook.sign_as_account { fields.with("signAsAccount", &true) } else { fields };
-    match webhook.signing_secret.as_str() {
-        "" => fields,
-        secret => fields.with("signingSecret", secret),
-    }
-}
-
-fn method_name(webhook: &v1::WebhookSink) -> &'static str {
-    match webhook.method() {
-        v1::WebhookMethod::Unspecified | v1::WebhookMethod::Post => "POST",
-        v1::WebhookMethod::Put => "PUT",
-        v1::WebhookMethod::Get => "GET",
-    }
-}
-
-fn kinesis_fields(kinesis: &v1::KinesisSink) -> OutputFields {
-    OutputFields::new()
-        .with("arn", &kinesis.arn)
-        .with("roleArn", &kinesis.role_arn)
-        .with("endpointOverride", &kinesis.endpoint_override)
-}
-
-fn segment_fields(segment: &v1::SegmentSink) -> OutputFields {
-    OutputFields::new()
-        .with("userIdPointer", &segment.user_id_pointer)
-        .with("endpointOverride", &segment.endpoint_override)
-}
-
-/// Settings that leave nothing to the node are shown alone.
-fn delivery_fields(delivery: &v1::DeliverySettings) -> OutputFields {
-    let counts = [
-        ("concurrencyMax", delivery.concurrency_max),
-        ("requestsPerSecondMax", delivery.requests_per_second_max),
-        ("attemptsMax", delivery.attempts_max),
-    ];
-    let delays = [
-        ("retryInitialMs", delivery.retry_initial),
-        ("retryMaxMs", delivery.retry_max),
-        ("timeoutMs", delivery.timeout),
-    ];
-    let mut fields = OutputFields::new();
-    if delivery.profile() == v1::DeliveryProfile::Twilio {
-        fields = fields.with("profile", "twilio");
-    }
-    for (name, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
-        fields = fields.with(name, &count);
-    }
-    for (name, delay) in delays {
-        if let Some(delay) = delay {
-            fields = fields.with(name, &(delay.seconds * 1000 + i64::from(delay.nanos / 1_000_000)));
-        }
-    }
-    fields
 }
 
 pub(crate) async fn run(command: SinkCommand, session: &Session) -> Result<(), Failure> {
@@ -424,15 +327,17 @@ async fn rotate_secret(id: String, expire_after_hours: u16, session: &Session) -
 async fn test(id: String, session: &Session) -> Result<(), Failure> {
     let attempted = format!("test sink {id}");
     let request = v1::TestSinkRequest { id: id.clone() };
-    session.call(&attempted, async |client| client.sinks().test_sink(client.request(request)).await).await?;
-    session.output.ended("tested", "sink", &id)
+    let tested = session
+        .call(&attempted, async |client| client.sinks().test_sink(client.request(request)).await)
+        .await?;
+    session.output.done(&tested, &format!("tested sink {id}"))
 }
 
 async fn delete(id: String, session: &Session) -> Result<(), Failure> {
     let attempted = format!("delete sink {id}");
     let request = v1::DeleteSinkRequest { id: id.clone(), etag: String::new() };
-    session
+    let deleted = session
         .call(&attempted, async |client| client.sinks().delete_sink(client.request(request)).await)
         .await?;
-    session.output.ended("deleted", "sink", &id)
+    session.output.done(&deleted, &format!("deleted sink {id}"))
 }

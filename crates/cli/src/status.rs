@@ -14,12 +14,16 @@ pub(crate) async fn run(limit: &Limit, session: &Session) -> Result<(), Failure>
     let subscriptions = list_all(&client, limit).await?;
     let mut healths = collect_health(&client, subscriptions).await;
     healths.sort_by_key(|health| (!health.needs_attention(), health.until_loss().unwrap_or(i64::MAX)));
+    if session.output.is_json() {
+        return healths.iter().try_for_each(|health| match &health.stats {
+            Ok(stats) => session.output.record(stats),
+            Err(status) => Err(Failure::from_status("list subscription stats", status)),
+        });
+    }
     let is_paused = healths.iter().any(SubscriptionHealth::is_node_paused);
     let summary = if is_paused { NODE_PAUSED.to_owned() } else { summary(&healths) };
-    session.output.list(&healths.into_iter().map(StatusLine).collect::<Vec<_>>())?;
-    if !session.output.is_json() {
-        say(&summary);
-    }
+    session.output.table(&healths.into_iter().map(StatusLine).collect::<Vec<_>>())?;
+    say(&summary);
     Ok(())
 }
 

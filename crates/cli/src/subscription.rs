@@ -7,17 +7,10 @@ mod update;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use fanfare_client::{Client, time};
+use fanfare_client::Client;
 use fanfare_proto::v1::{self, selector::Version};
 
-use crate::{
-    failure::Failure,
-    output::{OutputFields, OutputRecord},
-    page::Limit,
-    session::Session,
-    start::StartArgument,
-    terminal::say,
-};
+use crate::{failure::Failure, page::Limit, session::Session, start::StartArgument, terminal::say};
 
 pub(crate) use health::{StatusLine, SubscriptionHealth, collect as collect_health};
 pub(crate) use stats::{NODE_PAUSED, listed_letters};
@@ -95,47 +88,6 @@ impl FromStr for TypeArgument {
             return Err("the event type is missing".to_owned());
         }
         Ok(Self(v1::Selector { r#type: name.to_owned(), version }))
-    }
-}
-
-impl OutputRecord for v1::Subscription {
-    const COLUMNS: &'static [&'static str] = &["ID", "SINK", "TYPES", "PAUSED", "DESCRIPTION"];
-
-    fn row(&self) -> Vec<String> {
-        let paused = if self.paused { "yes" } else { "no" };
-        vec![
-            self.id.clone(),
-            self.sink_id.clone(),
-            subscribed_types(self),
-            paused.to_owned(),
-            self.description.clone(),
-        ]
-    }
-
-    fn fields(&self) -> OutputFields {
-        let selectors: Vec<_> = self
-            .selectors
-            .iter()
-            .map(|selector| {
-                let fields = OutputFields::new().with("type", &selector.r#type);
-                match selector.version {
-                    Some(Version::SchemaVersion(version)) => fields.with("schemaVersion", &version),
-                    Some(Version::AsPublished(())) | None => fields.with("asPublished", &true),
-                }
-            })
-            .collect();
-        OutputFields::new()
-            .with("id", &self.id)
-            .with("description", &self.description)
-            .with("sinkId", &self.sink_id)
-            .with("selectors", &selectors)
-            .with("receiveEventsFromSubaccounts", &self.receive_events_from_subaccounts)
-            .with("paused", &self.paused)
-            .with("createTime", &time::text(self.create_time.as_ref()))
-            .with("updateTime", &time::text(self.update_time.as_ref()))
-            .with("etag", &self.etag)
-            .with("accountId", &self.account_id)
-            .with("reconciling", &self.reconciling)
     }
 }
 
@@ -226,7 +178,10 @@ async fn get(id: String, session: &Session) -> Result<(), Failure> {
 async fn list(limit: &Limit, session: &Session) -> Result<(), Failure> {
     let client = session.connect().await?;
     let subscriptions = list_all(&client, limit).await?;
-    session.output.list(&collect_health(&client, subscriptions).await)
+    if session.output.is_json() {
+        return subscriptions.iter().try_for_each(|subscription| session.output.record(subscription));
+    }
+    session.output.table(&collect_health(&client, subscriptions).await)
 }
 
 /// The subscriptions by id, up to the limit.

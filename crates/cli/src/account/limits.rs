@@ -6,7 +6,7 @@ use clap::Args;
 use fanfare_proto::v1;
 use prost_types::FieldMask;
 
-use crate::{failure::Failure, output::OutputFields, session::Session};
+use crate::{failure::Failure, session::Session};
 
 /// A limit that is not given stays; `default` takes it back.
 #[derive(Args, Debug)]
@@ -57,22 +57,17 @@ impl FromStr for NewLimit {
 pub(super) async fn run(arguments: LimitsArguments, session: &Session) -> Result<(), Failure> {
     let request = request(arguments);
     let is_change = request.update_mask.as_ref().is_some_and(|mask| !mask.paths.is_empty());
-    let (limits, own) = if is_change {
+    if is_change {
         let updated = session.call("change limits", async |client| {
             client.accounts().update_account_limits(client.request(request)).await
         });
-        let v1::UpdateAccountLimitsResponse { limits, own } = updated.await?;
-        (limits, own)
-    } else {
-        let request = v1::GetAccountLimitsRequest { account_id: request.account_id };
-        let found = session.call("get limits", async |client| {
-            client.accounts().get_account_limits(client.request(request)).await
-        });
-        let v1::GetAccountLimitsResponse { limits, own } = found.await?;
-        (limits, own)
-    };
-    let limits = limits.ok_or_else(|| Failure::incomplete("get limits"))?;
-    session.output.fields(fields(limits).with("own", &fields(own.unwrap_or_default())))
+        return session.output.record(&updated.await?);
+    }
+    let request = v1::GetAccountLimitsRequest { account_id: request.account_id };
+    let found = session.call("get limits", async |client| {
+        client.accounts().get_account_limits(client.request(request)).await
+    });
+    session.output.record(&found.await?)
 }
 
 /// The change that the arguments ask for; its mask is empty if they ask for none.
@@ -99,23 +94,6 @@ fn request(arguments: LimitsArguments) -> v1::UpdateAccountLimitsRequest {
         limits: Some(limits),
         update_mask: Some(FieldMask { paths }),
     }
-}
-
-/// The limits that are set.
-fn fields(limits: v1::AccountLimits) -> OutputFields {
-    let limits = [
-        ("sinksMax", limits.sinks_max),
-        ("subscriptionsMax", limits.subscriptions_max),
-        ("eventTypesMax", limits.event_types_max),
-        ("schemasMax", limits.schemas_max),
-        ("schemaDocumentsBytesMax", limits.schema_documents_bytes_max),
-        ("eventsPerSecondMax", limits.events_per_second_max),
-        ("bytesPerSecondMax", limits.bytes_per_second_max),
-        ("retainedBytesMax", limits.retained_bytes_max),
-        ("subaccountsMax", limits.subaccounts_max),
-    ];
-    let set = limits.into_iter().filter_map(|(name, limit)| Some((name, limit?)));
-    set.fold(OutputFields::new(), |fields, (name, limit)| fields.with(name, &limit))
 }
 
 #[cfg(test)]

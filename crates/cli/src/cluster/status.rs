@@ -4,7 +4,7 @@ use fanfare_proto::v1::{
     ClusterNode, ClusterPartition, GetClusterResponse, NodeState, PartitionReplica, ReplicaState,
 };
 
-use crate::output::{OutputFields, OutputRecord};
+use crate::output::OutputRecord;
 
 /// One node with what it keeps.
 pub(super) struct NodeLine {
@@ -14,7 +14,6 @@ pub(super) struct NodeLine {
     is_drained: bool,
     /// Partitions.
     pub(super) leads: usize,
-    leads_catalog: bool,
     /// Copies that count for the majority.
     pub(super) whole: usize,
     pub(super) replicas: usize,
@@ -36,7 +35,6 @@ impl NodeLine {
                 NodeState::Unspecified => "unknown",
             },
             is_drained: node.drained,
-            leads_catalog: node.leads_catalog,
             leads: cluster.partitions.iter().filter(|partition| partition.leader_id == node.id).count(),
             whole: replicas().filter(|replica| replica.state() == ReplicaState::Voter).count(),
             replicas: replicas().count(),
@@ -52,45 +50,19 @@ impl OutputRecord for NodeLine {
         let state = if self.is_drained { format!("{}, drained", self.state) } else { self.state.to_owned() };
         vec![self.id.to_string(), self.address.clone(), state, self.leads.to_string(), copies]
     }
-
-    fn fields(&self) -> OutputFields {
-        OutputFields::new()
-            .with("id", &self.id)
-            .with("address", &self.address)
-            .with("state", self.state)
-            .with("drained", &self.is_drained)
-            .with("leads", &self.leads)
-            .with("leadsCatalog", &self.leads_catalog)
-            .with("copiesWhole", &self.whole)
-            .with("copies", &self.replicas)
-    }
 }
 
-/// One partition with the nodes that keep it.
-pub(super) struct PartitionLine<'a>(pub(super) &'a ClusterPartition);
-
-impl OutputRecord for PartitionLine<'_> {
+impl OutputRecord for ClusterPartition {
     const COLUMNS: &'static [&'static str] = &["PARTITION", "LEADER", "COPIES"];
 
     fn row(&self) -> Vec<String> {
-        let ClusterPartition { name, leader_id, replicas } = self.0;
+        let ClusterPartition { name, leader_id, replicas } = self;
         let leader = if *leader_id == 0 { "none".to_owned() } else { leader_id.to_string() };
         let copies = replicas.iter().map(|replica| match replica.state() {
             ReplicaState::Voter => replica.node_id.to_string(),
             _ => format!("{} ({})", replica.node_id, state_name(replica)),
         });
         vec![name.clone(), leader, copies.collect::<Vec<_>>().join(", ")]
-    }
-
-    fn fields(&self) -> OutputFields {
-        let ClusterPartition { name, leader_id, replicas } = self.0;
-        let replica = |replica: &PartitionReplica| {
-            OutputFields::new().with("node", &replica.node_id).with("state", state_name(replica))
-        };
-        OutputFields::new()
-            .with("partition", name)
-            .with("leader", &Some(leader_id).filter(|leader| **leader != 0))
-            .with("copies", &replicas.iter().map(replica).collect::<Vec<_>>())
     }
 }
 

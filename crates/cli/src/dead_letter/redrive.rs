@@ -11,7 +11,7 @@ use super::ListArguments;
 use crate::{
     age::parse_time,
     failure::{Exit, Failure},
-    output::{OutputFields, OutputRecord},
+    output::OutputRecord,
     session::Session,
     terminal::say,
 };
@@ -79,22 +79,6 @@ impl OutputRecord for v1::Redrive {
             time::text(self.create_time.as_ref()),
             self.last_failure.clone(),
         ]
-    }
-
-    fn fields(&self) -> OutputFields {
-        let progress = self.progress.unwrap_or_default();
-        OutputFields::new()
-            .with("id", &self.id)
-            .with("subscriptionId", &self.subscription_id)
-            .with("kind", kind(self))
-            .with("state", state(self))
-            .with("withdrawn", &progress.withdrawn_count)
-            .with("stayed", &progress.stayed_count)
-            .with("percent", &progress.percent)
-            .with("createTime", &time::text(self.create_time.as_ref()))
-            .with("updateTime", &time::text(self.update_time.as_ref()))
-            .with("lastFailure", &self.last_failure)
-            .with("accountId", &self.account_id)
     }
 }
 

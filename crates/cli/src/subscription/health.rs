@@ -10,7 +10,7 @@ use tonic::Status;
 use super::subscribed_types;
 use crate::{
     age::{millis_until, relative, span},
-    output::{OutputFields, OutputRecord},
+    output::OutputRecord,
 };
 
 /// Stats in one call.
@@ -126,14 +126,6 @@ impl OutputRecord for SubscriptionHealth {
         row.push(subscription.description.clone());
         row
     }
-
-    fn fields(&self) -> OutputFields {
-        let fields = self.subscription.fields();
-        match &self.stats {
-            Ok(stats) => fields.with("stats", &super::stats::fields(stats)),
-            Err(status) => fields.with("statsError", status.message()),
-        }
-    }
 }
 
 /// A line of `fanfare status`.
@@ -149,10 +141,6 @@ impl OutputRecord for StatusLine {
         row.extend(health.cells());
         row.extend([health.next_attempt(), health.last_failure()]);
         row
-    }
-
-    fn fields(&self) -> OutputFields {
-        self.0.fields()
     }
 }
 

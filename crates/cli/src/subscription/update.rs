@@ -106,6 +106,9 @@ pub(super) async fn delete(arguments: DeleteSubscriptionArguments, session: &Ses
             client.subscriptions().delete_subscription(client.request(request)).await
         })
         .await?;
+    if session.output.is_json() {
+        return session.output.record(&deleted);
+    }
     let cancelled = match deleted.cancelled {
         0 => "nothing was pending".to_owned(),
         1 => "1 pending event is cancelled".to_owned(),
@@ -117,7 +120,7 @@ pub(super) async fn delete(arguments: DeleteSubscriptionArguments, session: &Ses
     }
     // It is deleted, whether its account can be read at present or not.
     match stats::get(&id, session).await {
-        Ok(stats) => stats::show(&stats, session),
+        Ok(stats) => session.output.record(&stats),
         Err(failure) => {
             say(&format!("its final account is not known yet ({})", failure.summary()));
             Ok(())
