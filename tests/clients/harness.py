@@ -24,13 +24,13 @@ Request = collections.namedtuple("Request", "path headers body")
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
-    """Takes every request but those to `/refuse`."""
+    """Responds with 500 to `/refuse`, with 400 to `/reject`, and with 200 to everything else."""
 
     def do_POST(self):
         body = self.rfile.read(int(self.headers["content-length"] or 0)).decode()
         self.server.requests.put(Request(self.path, self.headers, body))
         self.server.answers.wait(DEADLINE_SECONDS)
-        self.send_response(500 if self.path.startswith("/refuse") else 200)
+        self.send_response(500 if self.path.startswith("/refuse") else 400 if self.path == "/reject" else 200)
         self.send_header("content-length", "0")
         self.end_headers()
 

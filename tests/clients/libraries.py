@@ -77,6 +77,4 @@ class Libraries(unittest.TestCase):
         command = [pathlib.Path(sys.executable).with_name("schemathesis"), "run", f"{self.node.url}/v1/openapi.json"]
         command += ["--url", self.node.url, "--auth", f"{self.node.account}:{self.node.key}", "--checks", checks]
         command += ["--phases", "examples,coverage,fuzzing", "--max-examples", "30", "--seed", "1", "--suppress-health-check", "all"]
-        # A read never ends, and a test of a sink dials whatever the fuzzer has made.
-        command += ["--exclude-operation-id", "ReadEvents", "--exclude-operation-id", "CreateSinkTest"]
         subprocess.run(command, cwd=self.node.folder, check=True, timeout=600)
