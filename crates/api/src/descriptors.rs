@@ -50,8 +50,8 @@ impl<M: Name + Default> ApiMessage for M {}
 
 /// The options of a field.
 pub trait FieldExt {
-    /// Returns true if the field must be set when the resource is created.
-    fn is_required(&self) -> bool;
+    /// Returns true if the field has the `REQUIRED` behavior. (prost-reflect's own `is_required` is about proto2.)
+    fn is_mandatory(&self) -> bool;
     /// Returns true if only the server sets the field.
     fn is_output_only(&self) -> bool;
     /// Returns true if responses never contain the field.
@@ -68,7 +68,7 @@ pub trait FieldExt {
 }
 
 impl FieldExt for FieldDescriptor {
-    fn is_required(&self) -> bool {
+    fn is_mandatory(&self) -> bool {
         has_behavior(self, REQUIRED)
     }
 

@@ -55,7 +55,7 @@ impl Generator {
             }
             BodyBinding::Rest => {
                 let fields = route.unbound_fields();
-                (self.object(&fields, Usage::Input), fields.iter().any(FieldExt::is_required))
+                (self.object(&fields, Usage::Input), fields.iter().any(FieldExt::is_mandatory))
             }
         };
         let content = json!({ "application/json": { "schema": schema } });
@@ -86,7 +86,7 @@ impl Generator {
         }
         for chain in route.query_fields() {
             let field = &chain[chain.len() - 1];
-            let is_required = chain.iter().all(FieldExt::is_required);
+            let is_required = chain.iter().all(FieldExt::is_mandatory);
             parameters.push(parameter(
                 "query",
                 &json_path(&chain),
@@ -142,7 +142,7 @@ impl Generator {
         for field in fields {
             let (is_allowed, is_required) = match usage {
                 Usage::Response => (!field.is_input_only(), is_always_written(field)),
-                Usage::Input => (!field.is_output_only(), field.is_required()),
+                Usage::Input => (!field.is_output_only(), field.is_mandatory()),
                 Usage::Patch => (true, false),
             };
             if !is_allowed {

@@ -14,9 +14,8 @@ use axum::{Router, body::Body as AxumBody};
 use bytes::Bytes;
 use fanfare_fairness::{FairLimiter, FairPermit};
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, request::Parts};
+use http::{HeaderMap, Request, Response, request::Parts};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use tonic::Code;
 use tower::Service;
 
 use super::{
@@ -158,12 +157,15 @@ impl hyper::service::Service<Request<Incoming>> for LimitedRoutes {
         self.activity.note_call();
         let (mut parts, body) = request.into_parts();
         let path = parts.uri.path();
-        let (limits, mut running) = match path {
-            CHECK_CALL => (&self.checks, None),
-            _ if path.starts_with(OPEN_CALLS) => (&self.shared.open, None),
-            _ => (&self.shared.tenants, Some(RunningCall::begin(self.activity.clone()))),
+        let (limits, caller, running) = match path {
+            CHECK_CALL => (&self.checks, Ok(None), None),
+            _ if path.starts_with(OPEN_CALLS) => (&self.shared.open, Ok(None), None),
+            _ => {
+                let caller = self.caller(&parts.headers);
+                let has_key = !matches!(caller, Ok(None));
+                (&self.shared.tenants, caller, Some(RunningCall::begin(self.activity.clone(), has_key)))
+            }
         };
-        let caller = if running.is_some() { self.caller(&parts.headers) } else { Ok(None) };
         let permitted = caller.and_then(|caller| {
             let permit = limits.permits.try_acquire(caller, 1).ok_or_else(|| {
                 overloaded("the node serves as many calls as it can, or as it can of one account: retry after the time given")
@@ -193,40 +195,30 @@ impl hyper::service::Service<Request<Incoming>> for LimitedRoutes {
         Box::pin(async move {
             let answer = router.call(request).await;
             drop(share);
-            answer.map(|response| {
-                if let Some(running) = running.as_mut().filter(|_| lacks_key(&response)) {
-                    running.counts = false;
-                }
-                response.map(|body| LimitedResponse { body, _open: (running, Some(permit)) })
-            })
+            answer
+                .map(|response| response.map(|body| LimitedResponse { body, _open: (running, Some(permit)) }))
         })
     }
-}
-
-fn lacks_key(response: &Response<AxumBody>) -> bool {
-    let code = response.headers().get("grpc-status");
-    let is_unauthenticated = |code: &HeaderValue| Code::from_bytes(code.as_bytes()) == Code::Unauthenticated;
-    response.status() == StatusCode::UNAUTHORIZED || code.is_some_and(is_unauthenticated)
 }
 
 /// A tenant's call, from beginning to end.
 struct RunningCall {
     activity: Arc<ConnectionActivity>,
-    /// False if the call turns out to have no key: it does not keep its connection open.
-    counts: bool,
+    /// A call without a valid key does not keep its connection open.
+    has_key: bool,
 }
 
 impl RunningCall {
-    fn begin(activity: Arc<ConnectionActivity>) -> Self {
+    fn begin(activity: Arc<ConnectionActivity>, has_key: bool) -> Self {
         activity.running.fetch_add(1, Ordering::AcqRel);
-        Self { activity, counts: true }
+        Self { activity, has_key }
     }
 }
 
 impl Drop for RunningCall {
     fn drop(&mut self) {
         // In this order: an observer that sees no running call must see this one as served.
-        self.activity.served.fetch_add(usize::from(self.counts), Ordering::AcqRel);
+        self.activity.served.fetch_add(usize::from(self.has_key), Ordering::AcqRel);
         self.activity.running.fetch_sub(1, Ordering::AcqRel);
     }
 }

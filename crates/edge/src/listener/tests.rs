@@ -34,8 +34,6 @@ use crate::listener::request_limits::{CHECK_CALL, STREAMING_CALL};
 /// Longer than anything here takes on a busy machine; a test that waits this long has failed.
 const DEADLINE: Duration = Duration::from_secs(60);
 const CALL: &str = "/fanfare.v1.PublisherService/Publish";
-/// The call that the service answers as if it had no key.
-const UNAUTHENTICATED_CALL: &str = "/fanfare.v1.PublisherService/PublishBatch";
 const WATCH_CALL: &str = "/grpc.health.v1.Health/Watch";
 
 const LIMITS: ListenerLimits = ListenerLimits {
@@ -73,9 +71,6 @@ impl Service<Request<TonicBody>> for Reading {
         let Self { turns, begun, received } = self.clone();
         begun.fetch_add(1, Ordering::SeqCst);
         Box::pin(async move {
-            if request.uri().path() == UNAUTHENTICATED_CALL {
-                return Ok(Status::unauthenticated("no key").into_http());
-            }
             let in_turns = request.uri().path() == STREAMING_CALL;
             let mut body = request.into_body();
             let mut size = 0;
@@ -426,7 +421,7 @@ async fn calls_without_a_key_do_not_keep_a_connection() {
     let mut watching = listener.connect().await;
     let watch = watching.send(WATCH_CALL, whole(message(0))).await.into_body().collect();
     drop(timeout(DEADLINE, watch).await.expect("its connection is closed"));
-    for path in [CHECK_CALL, UNAUTHENTICATED_CALL] {
+    for path in [CHECK_CALL, CALL, "/unknown"] {
         let mut client = listener.connect().await;
         let calling = async {
             while let Ok(response) = client.try_send(path, whole(message(0))).await {

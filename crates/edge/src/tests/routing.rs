@@ -55,13 +55,3 @@ async fn a_wrong_media_type_returns_415() {
         assert_eq!(node.http(&key, line, headers, "{}").await.status, 415, "{line} {headers:?}");
     }
 }
-
-#[tokio::test]
-async fn a_grpc_client_gets_unimplemented_for_an_unknown_service_or_method() {
-    let node = Node::new().await;
-    let key = node.caller("acme").await.key;
-    for line in ["POST /acme.Service/Method", "POST /fanfare.v1.SinkService/Method"] {
-        let response = node.http(&key, line, &[("content-type", "application/grpc")], "").await;
-        assert_eq!(Status::from_header_map(&response.headers).unwrap().code(), Code::Unimplemented, "{line}");
-    }
-}

@@ -115,7 +115,9 @@ impl From<Problem> for TwilioError {
     fn from(problem: Problem) -> Self {
         let (status, code) = match (problem.http_status(), problem.row().twilio_code) {
             // Twilio reports conflicts and exceeded limits as bad requests.
-            (StatusCode::CONFLICT, Some(code)) => (StatusCode::BAD_REQUEST, code),
+            (StatusCode::CONFLICT | StatusCode::PAYLOAD_TOO_LARGE, Some(code)) => {
+                (StatusCode::BAD_REQUEST, code)
+            }
             (status, code) => (status, code.unwrap_or_else(|| status.as_u16().into())),
         };
         Self { retry_after: problem.retry_after_header(), ..Self::new(status, code, problem.message()) }

@@ -108,7 +108,8 @@ async fn bad_event_types_are_refused_by_field() {
     for path in ["status", "*"] {
         assert_eq!(field(&masked(path).await), "event_type.status", "a status cannot be cleared");
     }
-    assert_eq!(field(&masked("name").await), "update_mask");
+    assert_eq!(field(&masked("title").await), "update_mask");
+    assert_eq!(field(&masked("account_id").await), "event_type.account_id", "it is read-only");
     let unknown = update(&caller, EventType { status: 1, ..named("z") }).await.unwrap_err();
     assert_eq!(told(&unknown).1, "EVENT_TYPE_UNKNOWN");
 }

@@ -120,7 +120,7 @@ async fn an_update_changes_what_its_mask_names() {
 
     let table = [
         (Sink::default(), "webhook.destinaton", "update_mask"),
-        (Sink::default(), "id", "update_mask"),
+        (Sink::default(), "create_time", "sink.create_time"),
         (Sink::default(), "webhook.destination", "sink.webhook.destination"),
         (Sink::default(), "webhook.signing_secret", "sink.webhook.signing_secret"),
         (kinesis(STREAM, ""), "kinesis.arn", "sink.kinesis.role_arn"),

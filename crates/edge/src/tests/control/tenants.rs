@@ -15,11 +15,14 @@ async fn control_calls_without_a_live_key_are_unauthenticated() {
 }
 
 #[tokio::test]
-async fn a_method_that_no_table_lists_is_denied() {
+async fn an_unknown_method_is_denied() {
     let node = Node::new().await;
     let key = node.caller("acme").await.key;
-    for path in ["/fanfare.v1.SinkService/Unknown", "/fanfare.v1.UnknownService/Get"] {
-        for (key, code) in [(Some(&key), Code::Unimplemented), (None, Code::Unauthenticated)] {
+    for (path, without_key) in [
+        ("/fanfare.v1.SinkService/Unknown", Code::Unauthenticated),
+        ("/fanfare.v1.UnknownService/Get", Code::Unimplemented),
+    ] {
+        for (key, code) in [(Some(&key), Code::Unimplemented), (None, without_key)] {
             let mut client = tonic::client::Grpc::new(node.channel.clone());
             client.ready().await.unwrap();
             let mut request = Request::new(GetSinkRequest::default());
