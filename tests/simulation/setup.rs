@@ -156,6 +156,7 @@ async fn subscription(control: &Control, tenant: Tenant, route: Route) -> Result
         .iter()
         .map(|name| Selector { event_type: (*name).to_owned(), version: SelectorVersion::AsPublished });
     let settings = SubscriptionSettings {
+        name: None,
         description: route.path.to_owned(),
         sink_id: sink.id.to_string(),
         selectors: selectors.collect(),
@@ -167,6 +168,7 @@ async fn subscription(control: &Control, tenant: Tenant, route: Route) -> Result
 
 fn sink_settings(route: Route) -> SinkSettings {
     SinkSettings {
+        name: None,
         description: route.path.to_owned(),
         kind: Some(SinkKind::Webhook(WebhookSettings {
             destination: format!("http://{HOST}{}", route.path),

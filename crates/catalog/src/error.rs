@@ -13,6 +13,9 @@ pub enum ChangeError {
     NotFound { kind: ObjectKind, name: String },
     #[error("{kind} {name} exists already")]
     Exists { kind: ObjectKind, name: String },
+    /// Another sink or subscription in the account has this name.
+    #[error("another {kind} is already named {name}")]
+    NameTaken { kind: ObjectKind, name: String },
     /// `field` is the API's field path, such as `sink.webhook.destination`.
     #[error("{field}: {problem}")]
     Invalid { field: String, problem: String },

@@ -47,6 +47,7 @@ pub use event_type::{
 };
 pub use feature::{FORMAT_VERSION, Feature};
 pub use key::{NewKey, Tenant, key_text};
+pub use names::is_valid_name;
 pub use request::{RequestId, RequestRecord, RequestedObject};
 pub use subscription::{NewSink, NewSubscription, SinkChange};
 pub use view::{AccountView, SystemTypes, View, differing};

@@ -1,8 +1,9 @@
 //! Rules for names and texts. Applied to every command, so a rule here is part of the format: tightening
 //! one would make replicas of two versions disagree about the same log.
 
-use crate::ChangeError;
+use crate::{ChangeError, ObjectKind};
 
+const NAME_BYTES_MAX: usize = 63;
 const EVENT_TYPE_BYTES_MAX: usize = 255;
 const SCHEMA_ID_BYTES_MAX: usize = 128;
 const ACCOUNT_NAME_BYTES_MAX: usize = 128;
@@ -16,7 +17,46 @@ pub(crate) fn check_schema_id(field: &str, id: &str) -> Result<(), ChangeError> 
     check(field, id, SCHEMA_ID_BYTES_MAX, "._-")
 }
 
-/// Any text that prints on one line.
+/// Returns whether `text` is a valid sink or subscription name.
+#[must_use]
+pub fn is_valid_name(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
+    text.len() <= NAME_BYTES_MAX
+        && text.starts_with(|first: char| first.is_ascii_lowercase())
+        && text.bytes().all(is_allowed)
+        && !looks_like_id(text)
+}
+
+/// Returns whether `text` is two letters followed by 32 hex digits, in either case.
+fn looks_like_id(text: &str) -> bool {
+    text.as_bytes().split_at_checked(2).is_some_and(|(prefix, digits)| {
+        prefix.iter().all(u8::is_ascii_alphabetic)
+            && digits.len() == 32
+            && digits.iter().all(u8::is_ascii_hexdigit)
+    })
+}
+
+/// Checks the optional name of a sink or subscription. `taken` yields the names of the account's other objects of that kind.
+pub(crate) fn check_unique_name<'a>(
+    kind: ObjectKind,
+    name: Option<&str>,
+    mut taken: impl Iterator<Item = &'a str>,
+) -> Result<(), ChangeError> {
+    let Some(name) = name else { return Ok(()) };
+    if !is_valid_name(name) {
+        let problem = format!(
+            "must start with a lowercase letter, contain at most {NAME_BYTES_MAX} lowercase letters, digits, \
+             hyphens, underscores and periods, and not look like an ID"
+        );
+        return Err(ChangeError::invalid(format!("{kind}.name"), problem));
+    }
+    if taken.any(|other| other == name) {
+        return Err(ChangeError::NameTaken { kind, name: name.to_owned() });
+    }
+    Ok(())
+}
+
+/// Accepts any text that prints on one line and cannot be mistaken for an ID.
 pub(crate) fn check_account_name(field: &str, name: &str) -> Result<(), ChangeError> {
     if name.is_empty() || name.len() > ACCOUNT_NAME_BYTES_MAX {
         return Err(ChangeError::invalid(field, format!("must have 1 to {ACCOUNT_NAME_BYTES_MAX} bytes")));
@@ -24,6 +64,9 @@ pub(crate) fn check_account_name(field: &str, name: &str) -> Result<(), ChangeEr
     if name.trim() != name || name.chars().any(char::is_control) {
         let problem = "must not begin or end with a space, nor hold control characters";
         return Err(ChangeError::invalid(field, problem));
+    }
+    if looks_like_id(name) {
+        return Err(ChangeError::invalid(field, "must not look like an ID (two letters and 32 hex digits)"));
     }
     Ok(())
 }

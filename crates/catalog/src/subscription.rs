@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewSink {
+    /// Unique within the account, and accepted wherever the ID is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     pub description: String,
     pub config: SinkConfig,
     pub delivery: DeliverySettings,
@@ -30,6 +33,9 @@ pub struct SinkChange {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewSubscription {
+    /// Unique within the account, and accepted wherever the ID is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     pub description: String,
     pub sink: SinkId,
     pub types: Vec<SubscribedType>,

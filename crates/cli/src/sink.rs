@@ -13,22 +13,27 @@ use crate::{failure::Failure, output::OutputRecord, page::Limit, session::Sessio
 #[derive(Debug, Subcommand)]
 pub enum SinkCommand {
     /// Create a sink
-    #[command(subcommand)]
-    Create(CreateSinkCommand),
+    Create {
+        /// A unique name that you can use instead of the ID
+        #[arg(long, global = true)]
+        name: Option<String>,
+        #[command(subcommand)]
+        kind: CreateSinkCommand,
+    },
     /// Show one sink
     Get { id: String },
     /// List the sinks by id
     List(Limit),
     /// Change settings of a sink; what waits for it is kept
     Update {
-        /// The sink's id
+        /// The sink's ID or name
         id: String,
         #[command(flatten)]
         change: Box<update::SinkChangeArguments>,
     },
     /// Give a webhook a new signing secret; requests are signed with the old one too for a while
     RotateSecret {
-        /// The sink's id
+        /// The sink's ID or name
         id: String,
         /// How long the old secret stays valid; 0 ends it at once
         #[arg(long, value_name = "HOURS", default_value_t = 24, value_parser = clap::value_parser!(u16).range(..=720))]
@@ -193,7 +198,7 @@ impl OutputRecord for v1::Sink {
 
 pub(crate) async fn run(command: SinkCommand, session: &Session) -> Result<(), Failure> {
     match command {
-        SinkCommand::Create(command) => create(command, session).await,
+        SinkCommand::Create { name, kind } => create(name.unwrap_or_default(), kind, session).await,
         SinkCommand::Get { id } => get(id, session).await,
         SinkCommand::List(limit) => list(&limit, session).await,
         SinkCommand::Update { id, change } => update::run(id, *change, session).await,
@@ -205,7 +210,7 @@ pub(crate) async fn run(command: SinkCommand, session: &Session) -> Result<(), F
     }
 }
 
-async fn create(command: CreateSinkCommand, session: &Session) -> Result<(), Failure> {
+async fn create(name: String, command: CreateSinkCommand, session: &Session) -> Result<(), Failure> {
     let (description, kind, delivery) = match command {
         CreateSinkCommand::Webhook(arguments) => webhook(*arguments).await?,
         CreateSinkCommand::Kinesis(arguments) => kinesis(arguments),
@@ -213,7 +218,7 @@ async fn create(command: CreateSinkCommand, session: &Session) -> Result<(), Fai
     };
     let delivery = Some(delivery_settings(delivery));
     let attempted = "create sink";
-    let sink = v1::Sink { description, kind: Some(kind), delivery, ..v1::Sink::default() };
+    let sink = v1::Sink { name, description, kind: Some(kind), delivery, ..v1::Sink::default() };
     let request = v1::CreateSinkRequest { sink: Some(sink), request_id: Client::request_id() };
     let created = session
         .call_again(attempted, async |client| {

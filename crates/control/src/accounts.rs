@@ -6,7 +6,7 @@ use fanfare_catalog::{Account, ChangeError, ObjectKind, Role, Tenant, View};
 use fanfare_model::AccountId;
 
 use crate::{
-    control::{Control, parse_id},
+    control::Control,
     error::{ControlError, FieldViolation},
     list::{ListRequest, Listed},
 };
@@ -28,8 +28,7 @@ impl Control {
         let parent = if parent_id.is_empty() {
             tenant.account()
         } else {
-            let id = parse_id::<AccountId>("account.parent_id", parent_id)?;
-            self.account_in_reach(tenant, id)?
+            self.account_id(tenant, "account.parent_id", parent_id)?
         };
         Ok(self.catalog.by(tenant).create_subaccount(parent, name).await?)
     }
@@ -40,7 +39,7 @@ impl Control {
     /// # Errors
     /// If the tenant has no such account but its own, or that one has subaccounts or a live operator key.
     pub async fn delete_account(&self, tenant: Tenant, id: &str) -> Result<(), ControlError> {
-        let id = self.account_in_reach(tenant, parse_id::<AccountId>("id", id)?)?;
+        let id = self.account_id(tenant, "id", id)?;
         if id == tenant.account() {
             let problem = "is the account of the key that asks: use a key of another one";
             return Err(FieldViolation::new("id", problem).into());
@@ -51,7 +50,7 @@ impl Control {
     /// # Errors
     /// If the tenant has no such account.
     pub fn find_account(&self, tenant: Tenant, id: &str) -> Result<Account, ControlError> {
-        let id = self.account_in_reach(tenant, parse_id::<AccountId>("id", id)?)?;
+        let id = self.account_id(tenant, "id", id)?;
         let view = self.catalog.view();
         Ok(view.account(id).ok_or_else(|| unknown(id))?.account.clone())
     }
@@ -74,14 +73,7 @@ impl Control {
         if id.is_empty() {
             return Ok(tenant.account());
         }
-        self.account_in_reach(tenant, parse_id::<AccountId>("account_id", id)?)
-    }
-
-    /// `id`, if the tenant may know that there is such an account: any other one is a missing one.
-    fn account_in_reach(&self, tenant: Tenant, id: AccountId) -> Result<AccountId, ControlError> {
-        let view = self.catalog.view();
-        let exists = view.account(id).is_some() && reaches(&view, tenant, id);
-        if exists { Ok(id) } else { Err(unknown(id).into()) }
+        self.account_id(tenant, "account_id", id)
     }
 }
 

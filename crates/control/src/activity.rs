@@ -9,7 +9,7 @@ use fanfare_delivery::EventStatus;
 use fanfare_model::{EventIdHash, Offset, SinkId, SubscriptionId, Timestamp};
 
 use crate::{
-    control::{Control, parse_id},
+    control::Control,
     dead_letters::unreadable,
     error::{ControlError, FieldViolation, Unreadable},
     list::{ListRequest, Listed},
@@ -32,23 +32,28 @@ pub struct RouteFilter {
 }
 
 impl RouteFilter {
-    /// # Errors
-    /// If a text is neither empty nor an id.
-    pub fn parse(subscription: &str, sink: &str) -> Result<Self, FieldViolation> {
-        Ok(Self {
-            subscription: (!subscription.is_empty())
-                .then(|| parse_id("subscription_id", subscription))
-                .transpose()?,
-            sink: (!sink.is_empty()).then(|| parse_id("sink_id", sink)).transpose()?,
-        })
-    }
-
     fn takes(self, subscription: SubscriptionId, sink: SinkId) -> bool {
         self.subscription.is_none_or(|own| own == subscription) && self.sink.is_none_or(|own| own == sink)
     }
 }
 
 impl Control {
+    /// Builds a filter from a subscription and a sink, each given by ID or name. An empty string matches any.
+    ///
+    /// # Errors
+    /// Fails if a value is malformed or a name does not exist.
+    pub fn route_filter(
+        &self,
+        tenant: Tenant,
+        subscription: &str,
+        sink: &str,
+    ) -> Result<RouteFilter, ControlError> {
+        let subscription =
+            (!subscription.is_empty()).then(|| self.subscription_id(tenant, "subscription_id", subscription));
+        let sink = (!sink.is_empty()).then(|| self.sink_id(tenant, "sink_id", sink));
+        Ok(RouteFilter { subscription: subscription.transpose()?, sink: sink.transpose()? })
+    }
+
     /// Attempts with one of `outcomes`, or with any if there is none.
     ///
     /// # Errors
@@ -93,7 +98,9 @@ impl Control {
     ) -> Result<Listed<AuditRecord, u64>, ControlError> {
         let key = name.and_then(|name| name.parse().ok());
         self.read_activity(tenant, request, |change: &AuditRecord| {
-            name.is_none_or(|name| name == change.name) || key == Some(change.actor.key)
+            let was_named =
+                |name: &str| change.before.iter().chain(&change.after).any(|object| object["name"] == name);
+            name.is_none_or(|name| name == change.name || was_named(name)) || key == Some(change.actor.key)
         })
         .await
     }
@@ -129,7 +136,8 @@ impl Control {
                 return Err(FieldViolation::required(field).into());
             }
         }
-        let stored = self.stored_subscription(tenant, parse_id("subscription_id", subscription)?)?;
+        let stored =
+            self.stored_subscription(tenant, self.subscription_id(tenant, "subscription_id", subscription)?)?;
         self.delivery.event_status(&stored, EventIdHash::of(source, id)).await.map_err(unreadable)
     }
 }

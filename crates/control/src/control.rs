@@ -166,6 +166,7 @@ mod tests {
         Subscription {
             id: SubscriptionId::from_bytes([1; 16]),
             account: AccountId::from_bytes([2; 16]),
+            name: None,
             description: String::new(),
             sink: SinkId::from_bytes([3; 16]),
             types: Vec::new(),

@@ -6,10 +6,10 @@ use fanfare_catalog::Tenant;
 use fanfare_delivery::{
     DeadLetter, DeadLetterError, DeadLetterFilter, DeadLetterOrder, DeadLetterQuery, Reason,
 };
-use fanfare_model::{SubscriptionId, Timestamp};
+use fanfare_model::Timestamp;
 
 use crate::{
-    control::{Control, check_name, parse_id},
+    control::{Control, check_name},
     error::{ControlError, FieldViolation, Unreadable},
     list::{ListRequest, Listed},
 };
@@ -46,7 +46,7 @@ impl Control {
     ) -> Result<Listed<DeadLetter, String>, ControlError> {
         let subscription = wanted.subscription_id.as_deref();
         let subscription =
-            subscription.map(|id| parse_id::<SubscriptionId>("subscription_id", id)).transpose()?;
+            subscription.map(|id| self.subscription_id(tenant, "subscription_id", id)).transpose()?;
         let (filter, order) = (wanted.filter.parse()?, wanted.order);
         let ListRequest { after, limit } = request;
         let query = DeadLetterQuery { subscription, filter, order, limit, after };

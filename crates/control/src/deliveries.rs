@@ -7,7 +7,7 @@ use fanfare_delivery::SubscriptionStats;
 use fanfare_model::{SinkId, SubscriptionId};
 
 use crate::{
-    control::{Control, parse_id},
+    control::Control,
     error::{ControlError, Unreadable},
     list::{ListRequest, Listed},
 };
@@ -27,7 +27,7 @@ impl Control {
     /// # Errors
     /// If the account has no such subscription, or a partition of the account is damaged or on another node.
     pub fn subscription_stats(&self, tenant: Tenant, id: &str) -> Result<SubscriptionStats, ControlError> {
-        let id = parse_id::<SubscriptionId>("id", id)?;
+        let id = self.subscription_id(tenant, "id", id)?;
         self.check_outcomes(tenant)?;
         let unknown = || ChangeError::NotFound { kind: ObjectKind::Subscription, name: id.to_string() };
         Ok(self.delivery.stats(tenant.account(), id)?.ok_or_else(unknown)?)
@@ -43,7 +43,7 @@ impl Control {
         id: &str,
     ) -> Result<SubscriptionStats, ControlError> {
         let mut stats = self.subscription_stats(tenant, id)?;
-        stats.read_times(&self.delivery, parse_id("id", id)?).await;
+        stats.read_times(&self.delivery, self.subscription_id(tenant, "id", id)?).await;
         Ok(stats)
     }
 

@@ -23,6 +23,7 @@ mod error;
 mod etag;
 mod limits;
 mod list;
+mod names;
 
 pub use fanfare_activity::{AttemptOutcome, AttemptRecord, ErrorRecord};
 pub use fanfare_catalog::{

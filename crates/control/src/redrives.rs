@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use fanfare_activity::audit_request;
 use fanfare_catalog::{Actor, AuditRecord, ChangeError, RequestId, Tenant};
 use fanfare_delivery::{CommandError, NewRedrive, Redrive, RedriveError, RedriveKind, Refusal, Withdrawals};
-use fanfare_model::{EventIdHash, RedriveId, SubscriptionId, Timestamp};
+use fanfare_model::{EventIdHash, RedriveId, Timestamp};
 use serde_json::{Value, json};
 
 use crate::{
@@ -37,7 +37,9 @@ impl Control {
     ) -> Result<Redrive, ControlError> {
         let subscription = match request.kind {
             RedriveKind::Deliver => self.subscription(tenant, &request.subscription_id)?.subscription.id,
-            RedriveKind::Purge => parse_id::<SubscriptionId>("subscription_id", &request.subscription_id)?,
+            RedriveKind::Purge => {
+                self.subscription_id(tenant, "subscription_id", &request.subscription_id)?
+            }
         };
         let id = self.redrive_id(tenant, &request.request_id)?;
         let new = NewRedrive { id, subscription, kind: request.kind, filter: request.filter.parse()? };
@@ -76,7 +78,7 @@ impl Control {
     /// Redrives of the account that run or ended lately, or those of one subscription, by id.
     ///
     /// # Errors
-    /// If `subscription_id` is not an id, or the dead letters are on another node.
+    /// If `subscription_id` is not a subscription ID or name, or the dead letters are on another node.
     pub async fn list_redrives(
         &self,
         tenant: Tenant,
@@ -84,7 +86,7 @@ impl Control {
         request: ListRequest<RedriveId>,
     ) -> Result<Listed<Redrive, RedriveId>, ControlError> {
         let subscription =
-            subscription_id.map(|id| parse_id::<SubscriptionId>("subscription_id", id)).transpose()?;
+            subscription_id.map(|id| self.subscription_id(tenant, "subscription_id", id)).transpose()?;
         let redrives = match self.delivery.redrives(tenant.account()).await {
             Ok(redrives) => redrives,
             Err(RedriveError::Route(elsewhere)) => return Err(elsewhere.into()),
@@ -112,9 +114,9 @@ impl Control {
     /// events still has them.
     ///
     /// # Errors
-    /// If `id` is not an id.
+    /// If `id` is not a subscription ID or name.
     pub fn withdrawals(&self, tenant: Tenant, id: &str) -> Result<Withdrawals, ControlError> {
-        Ok(self.delivery.withdrawals(tenant.account(), parse_id("id", id)?))
+        Ok(self.delivery.withdrawals(tenant.account(), self.subscription_id(tenant, "id", id)?))
     }
 
     /// Called before the request is carried out: a crash in between leaves a record too many, never a purge without one.

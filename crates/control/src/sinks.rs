@@ -11,7 +11,7 @@ use fanfare_model::{
 use fanfare_sinks::{ConfigError, Delivery, Outcome};
 
 use crate::{
-    control::{Control, UpdateRounds, parse_id},
+    control::{Control, UpdateRounds},
     error::{ControlError, FieldViolation},
     list::{ListRequest, Listed},
 };
@@ -32,6 +32,7 @@ const TIMEOUT_MS: RangeInclusive<u64> = 100..=30_000;
 /// Wanted state of a sink.
 #[derive(Clone, Debug)]
 pub struct SinkSettings {
+    pub name: Option<String>,
     pub description: String,
     /// Required.
     pub kind: Option<SinkKind>,
@@ -123,6 +124,7 @@ impl SinkSettings {
             }) => SinkKind::Segment(TwilioSegmentSettings { write_key, user_id_pointer, endpoint_override }),
         };
         Self {
+            name: stored.name.clone(),
             description: stored.description.clone(),
             kind: Some(kind),
             delivery: stored.delivery,
@@ -156,7 +158,7 @@ impl Control {
     /// If the account has no such sink.
     pub fn sink(&self, tenant: Tenant, id: &str) -> Result<Arc<Sink>, ControlError> {
         let account = self.account(tenant)?;
-        let id = parse_id::<SinkId>("id", id)?;
+        let id = self.sink_id(tenant, "id", id)?;
         Ok(account.sinks.get(&id).cloned().ok_or_else(|| unknown(id))?)
     }
 
@@ -184,7 +186,7 @@ impl Control {
         etag: &str,
         change: impl Fn(&Sink) -> Result<SinkSettings, FieldViolation> + Send,
     ) -> Result<Arc<Sink>, ControlError> {
-        let id = parse_id::<SinkId>("sink.id", id)?;
+        let id = self.sink_id(tenant, "sink.id", id)?;
         let mut rounds = UpdateRounds::new(etag);
         loop {
             let stored = self.account(tenant)?.sinks.get(&id).cloned().ok_or_else(|| unknown(id))?;
@@ -233,7 +235,10 @@ impl Control {
             let expected_revision = Some(rounds.expected(&*stored)?);
             let config = self.rotated(&stored.config, secret.clone(), overlap_ms)?;
             let (description, delivery) = (stored.description.clone(), stored.delivery);
-            let change = SinkChange { sink: NewSink { description, config, delivery }, expected_revision };
+            let change = SinkChange {
+                sink: NewSink { name: stored.name.clone(), description, config, delivery },
+                expected_revision,
+            };
             match self.catalog.update_sink(tenant, stored.id, change).await {
                 Err(error) if rounds.goes_on_after(&error) => {}
                 answer => return Ok(answer?),
@@ -330,13 +335,13 @@ fn unknown(id: SinkId) -> ChangeError {
 }
 
 fn new_sink(settings: SinkSettings) -> Result<NewSink, FieldViolation> {
-    let SinkSettings { description, kind, delivery, timeout_ms } = settings;
+    let SinkSettings { name, description, kind, delivery, timeout_ms } = settings;
     check_delivery(&delivery)?;
     check_range("sink.delivery.timeout", timeout_ms, &TIMEOUT_MS, " ms")?;
     let timeout_ms = timeout_ms.and_then(|given| u32::try_from(given).ok()).unwrap_or(TIMEOUT_DEFAULT_MS);
     let timeout_ms =
         if delivery.profile.is_standard() { timeout_ms } else { timeout_ms.min(TWILIO_TIMEOUT_MS) };
-    Ok(NewSink { description, config: config(kind, timeout_ms)?, delivery })
+    Ok(NewSink { name, description, config: config(kind, timeout_ms)?, delivery })
 }
 
 fn config(kind: Option<SinkKind>, timeout_ms: u32) -> Result<SinkConfig, FieldViolation> {
@@ -452,7 +457,13 @@ mod tests {
     use super::*;
 
     fn wanted(kind: Option<SinkKind>, timeout_ms: Option<u64>) -> SinkSettings {
-        SinkSettings { description: String::new(), kind, delivery: DeliverySettings::default(), timeout_ms }
+        SinkSettings {
+            name: None,
+            description: String::new(),
+            kind,
+            delivery: DeliverySettings::default(),
+            timeout_ms,
+        }
     }
 
     fn kinesis() -> Option<SinkKind> {

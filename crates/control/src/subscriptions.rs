@@ -9,7 +9,7 @@ use fanfare_catalog::{
 use fanfare_model::{AccountId, SinkId, StartAt, SubscribedType, Subscription, SubscriptionId};
 
 use crate::{
-    control::{Control, UpdateRounds, parse_id},
+    control::{Control, UpdateRounds},
     error::{ControlError, FieldViolation},
     list::{ListRequest, Listed},
 };
@@ -20,7 +20,9 @@ const CLOCK_SKEW_MS: u64 = 60_000;
 /// Wanted state of a subscription.
 #[derive(Clone, Debug)]
 pub struct SubscriptionSettings {
+    pub name: Option<String>,
     pub description: String,
+    /// The ID or name of the sink.
     pub sink_id: String,
     pub selectors: Vec<Selector>,
     /// Stays as it was created.
@@ -38,6 +40,7 @@ impl SubscriptionSettings {
             version: chosen.schema_version.map_or(SelectorVersion::AsPublished, SelectorVersion::Pinned),
         };
         Self {
+            name: stored.name.clone(),
             description: stored.description.clone(),
             sink_id: stored.sink.to_string(),
             selectors: stored.types.iter().map(selector).collect(),
@@ -92,7 +95,8 @@ impl Control {
         start: StartAt,
     ) -> Result<SubscriptionStatus, ControlError> {
         let account = self.account(tenant)?;
-        let new = new_subscription(&account, settings)?;
+        let sink = self.sink_id(tenant, "subscription.sink_id", &settings.sink_id)?;
+        let new = new_subscription(&account, sink, settings);
         if !self.catalog.is_repeat() {
             check_wildcards(&account, &new, None)?;
         }
@@ -132,7 +136,7 @@ impl Control {
     /// # Errors
     /// If the account has no such subscription.
     pub fn subscription(&self, tenant: Tenant, id: &str) -> Result<SubscriptionStatus, ControlError> {
-        let subscription = self.stored_subscription(tenant, parse_id("id", id)?)?;
+        let subscription = self.stored_subscription(tenant, self.subscription_id(tenant, "id", id)?)?;
         Ok(self.status_of(subscription))
     }
 
@@ -171,13 +175,15 @@ impl Control {
         etag: &str,
         change: impl Fn(&Subscription) -> Result<SubscriptionSettings, FieldViolation> + Send,
     ) -> Result<SubscriptionStatus, ControlError> {
-        let id = parse_id::<SubscriptionId>("subscription.id", id)?;
+        let id = self.subscription_id(tenant, "subscription.id", id)?;
         let mut rounds = UpdateRounds::new(etag);
         loop {
             let stored = self.stored_subscription(tenant, id)?;
             let expected = Some(rounds.expected(&*stored)?);
             let account = self.account(tenant)?;
-            let new = new_subscription(&account, change(&stored)?)?;
+            let settings = change(&stored)?;
+            let sink = self.sink_id(tenant, "subscription.sink_id", &settings.sink_id)?;
+            let new = new_subscription(&account, sink, settings);
             check_wildcards(&account, &new, Some(&stored))?;
             match self.catalog.update_subscription(tenant, id, new, expected).await {
                 Err(error) if rounds.goes_on_after(&error) => {}
@@ -196,7 +202,7 @@ impl Control {
         id: &str,
         etag: &str,
     ) -> Result<DeletedSubscription, ControlError> {
-        let stored = self.stored_subscription(tenant, parse_id("id", id)?)?;
+        let stored = self.stored_subscription(tenant, self.subscription_id(tenant, "id", id)?)?;
         self.catalog_at(tenant, etag, &*stored)?.delete_subscription(tenant, stored.id).await?;
         let reconciling = !self.reconciled(tenant.account(), stored.id).await;
         let stats = self.delivery.stats(tenant.account(), stored.id).ok().flatten();
@@ -215,7 +221,7 @@ impl Control {
         etag: &str,
         paused: bool,
     ) -> Result<SubscriptionStatus, ControlError> {
-        let stored = self.stored_subscription(tenant, parse_id("id", id)?)?;
+        let stored = self.stored_subscription(tenant, self.subscription_id(tenant, "id", id)?)?;
         let changed = self.catalog_at(tenant, etag, &*stored)?.set_paused(tenant, stored.id, paused).await?;
         Ok(self.in_effect(changed).await)
     }
@@ -231,7 +237,7 @@ impl Control {
         start: StartAt,
         etag: &str,
     ) -> Result<SubscriptionStatus, ControlError> {
-        let stored = self.stored_subscription(tenant, parse_id("id", id)?)?;
+        let stored = self.stored_subscription(tenant, self.subscription_id(tenant, "id", id)?)?;
         self.check_start(tenant, &start, stored.includes_subaccounts).await?;
         let catalog = self.catalog_at(tenant, etag, &*stored)?;
         Ok(self.in_effect(catalog.seek_subscription(tenant, stored.id, start).await?).await)
@@ -255,15 +261,11 @@ impl Control {
     }
 }
 
-fn new_subscription(
-    account: &AccountView,
-    settings: SubscriptionSettings,
-) -> Result<NewSubscription, FieldViolation> {
-    let SubscriptionSettings { description, sink_id, selectors, includes_subaccounts, drains_old_sink } =
+fn new_subscription(account: &AccountView, sink: SinkId, settings: SubscriptionSettings) -> NewSubscription {
+    let SubscriptionSettings { name, description, selectors, includes_subaccounts, drains_old_sink, .. } =
         settings;
-    let sink = parse_id::<SinkId>("subscription.sink_id", &sink_id)?;
     let types: Vec<_> = selectors.into_iter().map(|selector| resolved(account, selector)).collect();
-    Ok(NewSubscription { description, sink, types, includes_subaccounts, drains_old_sink })
+    NewSubscription { name, description, sink, types, includes_subaccounts, drains_old_sink }
 }
 
 /// Refuses a wildcard that chooses a type anew which could not be named. Not a rule of the catalog, whose log may hold such wildcards.

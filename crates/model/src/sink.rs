@@ -12,6 +12,9 @@ use crate::{AccountId, SinkId, Timestamp};
 pub struct Sink {
     pub id: SinkId,
     pub account: AccountId,
+    /// Unique within the account, and accepted wherever the ID is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     pub description: String,
     pub config: SinkConfig,
     pub delivery: DeliverySettings,

@@ -12,6 +12,9 @@ use crate::{AccountId, Offset, SinkId, SubscriptionId, Timestamp};
 pub struct Subscription {
     pub id: SubscriptionId,
     pub account: AccountId,
+    /// Unique within the account, and accepted wherever the ID is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     pub description: String,
     pub sink: SinkId,
     /// Sinks that keep the events from before a repoint, the oldest first.

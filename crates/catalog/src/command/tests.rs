@@ -37,7 +37,7 @@ fn create_sink() -> Command {
         headers: [].into(),
     };
     let config = SinkConfig::Webhook(webhook);
-    let sink = NewSink { description: "orders".to_owned(), config, delivery: delivery() };
+    let sink = NewSink { name: None, description: "orders".to_owned(), config, delivery: delivery() };
     let (account, id) = (AccountId::from_bytes([1; 16]), SinkId::from_bytes([2; 16]));
     let request = RequestId { id: "deploy-1".to_owned(), arguments: [3; 32] };
     let conditions = Some(Conditions { account, expected_revision: None, request: Some(request) });
@@ -65,6 +65,7 @@ fn commands_match_the_golden_file() {
     };
     let limits = OwnLimits { sinks_max: Some(500), ..OwnLimits::default() };
     let spec = NewSubscription {
+        name: None,
         description: String::new(),
         sink: SinkId::from_bytes([2; 16]),
         types: Vec::new(),

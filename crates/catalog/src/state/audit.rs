@@ -146,8 +146,8 @@ fn schema(schema: &Schema) -> Value {
 
 fn subscription(stored: &Subscription) -> Value {
     let mut shown = json!({
-        "description": stored.description, "sink_id": stored.sink, "selectors": stored.types, "paused": stored.paused,
-        "receive_events_from_subaccounts": stored.includes_subaccounts, "start": stored.start,
+        "name": stored.name, "description": stored.description, "sink_id": stored.sink, "selectors": stored.types,
+        "paused": stored.paused, "receive_events_from_subaccounts": stored.includes_subaccounts, "start": stored.start,
     });
     if !stored.earlier_sinks.is_empty() {
         shown["earlier_sinks"] = json!(stored.earlier_sinks);
@@ -181,6 +181,7 @@ fn sinks(old: Option<&Sink>, new: Option<&Sink>) -> [Option<Value>; 2] {
         }
         shown["kind"] = json!(sink.config.kind());
         shown["host"] = json!(host(&sink.config));
+        shown["name"] = json!(sink.name);
         shown["description"] = json!(sink.description);
         shown["delivery"] = json!(sink.delivery);
         shown

@@ -25,15 +25,16 @@ impl Draft<'_> {
         spec: NewSink,
     ) -> Result<Object, ChangeError> {
         let view = self.account(account)?;
-        check(&spec)?;
+        check(view, id, &spec)?;
         if view.sinks.contains_key(&id) {
             return Err(ChangeError::Exists { kind: KIND, name: id.to_string() });
         }
         check_limit(KIND, view.sinks.len(), self.view.limits_of(account).sinks_max)?;
         let (created, revision) = (self.now, self.revision());
-        let NewSink { description, config, delivery } = spec;
+        let NewSink { name, description, config, delivery } = spec;
         let config = as_account(view, config, created);
-        let sink = Sink { id, account, description, config, delivery, created, updated: created, revision };
+        let sink =
+            Sink { id, account, name, description, config, delivery, created, updated: created, revision };
         self.put_sink(sink)
     }
 
@@ -50,11 +51,11 @@ impl Draft<'_> {
             let problem = format!("is a {} and stays one: create another sink instead", old.config.kind());
             return Err(ChangeError::invalid("sink.kind", problem));
         }
-        check(&spec)?;
+        check(self.account(account)?, id, &spec)?;
         let (created, updated, revision) = (old.created, self.now, self.revision());
-        let NewSink { description, config, delivery } = spec;
+        let NewSink { name, description, config, delivery } = spec;
         let config = as_account(self.account(account)?, config, updated);
-        self.put_sink(Sink { id, account, description, config, delivery, created, updated, revision })
+        self.put_sink(Sink { id, account, name, description, config, delivery, created, updated, revision })
     }
 
     pub(super) fn delete_sink(&mut self, account: AccountId, id: SinkId) -> Result<Object, ChangeError> {
@@ -80,7 +81,9 @@ fn find(view: &AccountView, id: SinkId) -> Result<&Sink, ChangeError> {
     found.ok_or_else(|| ChangeError::NotFound { kind: KIND, name: id.to_string() })
 }
 
-fn check(spec: &NewSink) -> Result<(), ChangeError> {
+fn check(view: &AccountView, id: SinkId, spec: &NewSink) -> Result<(), ChangeError> {
+    let others = view.sinks.values().filter(|other| other.id != id);
+    names::check_unique_name(KIND, spec.name.as_deref(), others.filter_map(|other| other.name.as_deref()))?;
     names::check_description("sink.description", &spec.description)?;
     match &spec.config {
         SinkConfig::Webhook(webhook) => {

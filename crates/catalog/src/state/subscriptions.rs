@@ -34,6 +34,7 @@ impl Draft<'_> {
         self.put_subscription(Subscription {
             id,
             account,
+            name: spec.name,
             description: spec.description,
             sink: spec.sink,
             earlier_sinks: Vec::new(),
@@ -60,9 +61,10 @@ impl Draft<'_> {
         check_revision(KIND, &id.to_string(), expected_revision, old.revision)?;
         check(view, &spec, Some(old))?;
         let earlier_sinks = earlier_sinks(view, old, &spec, self.revision())?;
-        let NewSubscription { description, sink, types, .. } = spec;
+        let NewSubscription { name, description, sink, types, .. } = spec;
         let (updated, revision) = (self.now, self.revision());
         let subscription = Subscription {
+            name,
             description,
             sink,
             earlier_sinks,
@@ -181,6 +183,9 @@ fn check(
             "stays as it was created: create another subscription",
         ));
     }
+    let others =
+        view.subscriptions.values().filter(|other| stored.is_none_or(|stored| stored.id != other.id));
+    names::check_unique_name(KIND, spec.name.as_deref(), others.filter_map(|other| other.name.as_deref()))?;
     let held = stored.map_or(&[][..], |stored| &stored.types);
     names::check_description("subscription.description", &spec.description)?;
     let Some(sink) = view.sinks.get(&spec.sink) else {

@@ -1,6 +1,7 @@
 mod accounts;
 mod api_keys;
 mod brokers;
+mod names;
 mod properties;
 mod refusals;
 mod requests;
@@ -178,7 +179,7 @@ fn kinesis(arn: &str) -> SinkConfig {
 }
 
 fn described(description: &str, config: SinkConfig) -> NewSink {
-    NewSink { description: description.to_owned(), config, delivery: DeliverySettings::default() }
+    NewSink { name: None, description: description.to_owned(), config, delivery: DeliverySettings::default() }
 }
 
 fn sink(id: SinkId, config: SinkConfig) -> Change {
@@ -195,6 +196,7 @@ fn spec(types: &[(&str, Option<u32>)]) -> NewSubscription {
         .iter()
         .map(|(name, version)| SubscribedType { event_type: (*name).to_owned(), schema_version: *version });
     NewSubscription {
+        name: None,
         description: String::new(),
         sink: SINK,
         types: types.collect(),

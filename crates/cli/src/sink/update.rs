@@ -37,6 +37,9 @@ pub struct SinkChangeArguments {
     segment: SegmentChangeArguments,
     #[command(flatten)]
     delivery: DeliveryArguments,
+    /// A unique name that you can use instead of the ID; "" removes it
+    #[arg(long)]
+    name: Option<String>,
     /// Text for people
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
@@ -176,6 +179,7 @@ fn request(
             "see its kind with `fanfare sink get`; a kind cannot be changed",
         ));
     }
+    let name = paths.take("name", arguments.name);
     let description = paths.take("description", arguments.description);
     let given = arguments.delivery;
     let delivery = delivery_settings(given);
@@ -192,7 +196,7 @@ fn request(
             "give a setting, such as --url; see --help",
         ));
     }
-    let sink = v1::Sink { id, description, kind, delivery: Some(delivery), ..v1::Sink::default() };
+    let sink = v1::Sink { id, name, description, kind, delivery: Some(delivery), ..v1::Sink::default() };
     Ok(v1::UpdateSinkRequest { sink: Some(sink), update_mask: Some(FieldMask { paths: paths.0 }) })
 }
 

@@ -486,13 +486,14 @@ fn webhook(name: &str) -> SinkConfig {
 }
 
 fn new_sink(config: SinkConfig) -> NewSink {
-    NewSink { description: String::new(), config, delivery: DeliverySettings::default() }
+    NewSink { name: None, description: String::new(), config, delivery: DeliverySettings::default() }
 }
 
 fn subscription(sink: &Sink, types: &[&str]) -> NewSubscription {
     let types =
         types.iter().map(|name| SubscribedType { event_type: (*name).to_owned(), schema_version: None });
     NewSubscription {
+        name: None,
         description: String::new(),
         sink: sink.id,
         types: types.collect(),

@@ -171,6 +171,10 @@ impl From<ChangeError> for Problem {
                 let message = format!("{message}: update it, or choose another name");
                 Problem::new(Condition::Exists { kind }, message).with_detail(Detail::Resource { kind, name })
             }
+            ChangeError::NameTaken { kind, .. } => {
+                let message = format!("{message}: choose a different name");
+                Problem::request(Condition::Exists { kind: kind.name() }, &format!("{kind}.name"), message)
+            }
             ChangeError::Invalid { field, problem } => Problem::field(&field, problem),
             ChangeError::Stale { .. } => Problem::new(Condition::EtagMismatch, message),
             ChangeError::RequestReused { .. } => {

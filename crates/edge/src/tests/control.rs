@@ -6,6 +6,7 @@ mod api_keys;
 mod cluster;
 mod event_types;
 mod limits;
+mod names;
 mod redrives;
 mod roles;
 mod schemas;

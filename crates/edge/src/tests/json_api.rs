@@ -295,3 +295,35 @@ async fn the_openapi_document_describes_every_route_and_its_references_resolve()
     assert!(schemas["Subscription"]["properties"]["start"].is_null(), "start is input-only");
     assert!(schemas["SubscriptionInput"]["properties"]["paused"].is_null(), "paused is output-only");
 }
+
+#[tokio::test]
+async fn names_are_accepted_wherever_ids_are() {
+    let api = Api::new().await;
+    let named = json!({ "name": "orders", "webhook": webhook()["webhook"] });
+    let sink = api.expect(201, "POST sinks", &named).await;
+    assert_eq!(api.send("POST sinks", &named).await.problem(), (409, "SINK_EXISTS", "name"));
+    assert_eq!(api.get("sinks/orders").await["id"], sink["id"]);
+    assert_eq!(api.expect(200, "POST sinks/orders/rotate-secret", &Value::Null).await["name"], "orders");
+
+    let billing = json!({ "name": "billing", "sinkId": "orders", "selectors": [{ "type": "*" }] });
+    let subscription = api.expect(201, "POST subscriptions", &billing).await;
+    assert_eq!(subscription["sinkId"], sink["id"]);
+    assert_eq!(api.get("subscriptions/billing/stats").await["subscriptionId"], subscription["id"]);
+    assert_eq!(api.expect(200, "POST subscriptions/billing/pause", &Value::Null).await["name"], "billing");
+
+    api.expect(200, "PATCH sinks/orders", &json!({ "id": sink["id"], "name": "shop" })).await;
+    assert_eq!(api.send("GET sinks/orders", &Value::Null).await.problem(), (404, "SINK_UNKNOWN", ""));
+    assert_eq!(api.expect(200, "PATCH sinks/shop", &json!({ "description": "new" })).await["name"], "shop");
+    api.expect(200, "PATCH sinks/shop", &json!({ "name": "" })).await;
+    api.expect(404, "GET sinks/shop", &Value::Null).await;
+
+    api.expect(200, "DELETE subscriptions/billing", &Value::Null).await;
+    for path in [
+        "subscriptions/billing/stats",
+        "attempts?subscriptionId=billing",
+        "dead-letters?subscriptionId=billing",
+    ] {
+        let response = api.send(&format!("GET {path}"), &Value::Null).await;
+        assert_eq!(response.problem(), (404, "SUBSCRIPTION_UNKNOWN", ""), "{path}");
+    }
+}

@@ -346,3 +346,16 @@ async fn too_many_changes_are_refused_with_twilios_code() {
     let answers = futures_util::future::join_all((0..20).map(|_| user.post("/v1/Sinks", &[]))).await;
     assert!(answers.iter().any(|answer| refused(answer) == (429, 20429)));
 }
+
+#[tokio::test]
+async fn updates_preserve_the_sink_name() {
+    let node = Node::new().await;
+    let caller = node.caller("acme").await;
+    let user = User::of(&node, &caller);
+    let sid = user.sink().await;
+    let line = format!("PATCH /api/v1/sinks/{sid}");
+    let named = node.http(&caller.key, &line, &[http_client::JSON], r#"{"name": "orders"}"#.to_owned()).await;
+    assert_eq!(named.status, 200);
+    assert_eq!(user.post(&format!("/v1/Sinks/{sid}"), &[("Description", "New")]).await.0, StatusCode::OK);
+    assert_eq!(user.get("/v1/Sinks/orders").await.1["sid"], sid);
+}

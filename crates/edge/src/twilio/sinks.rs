@@ -3,10 +3,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use fanfare_control::{
-    ControlError, KinesisSettings, ListRequest, SinkKind, SinkSettings, TwilioSegmentSettings,
+    ChangeError, ControlError, KinesisSettings, ListRequest, SinkKind, SinkSettings, TwilioSegmentSettings,
     WebhookSettings,
 };
-use fanfare_model::{DeliverySettings, Secret, Sink, SinkConfig, WebhookMethod};
+use fanfare_model::{DeliverySettings, Secret, Sink, SinkConfig, SinkId, WebhookMethod};
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -76,7 +76,7 @@ pub(super) async fn create(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let sink_type = call.parameters.required("SinkType")?;
     let kind = kind(sink_type, configuration)?;
     let delivery = DeliverySettings::default();
-    let settings = SinkSettings { description, kind: Some(kind), delivery, timeout_ms: None };
+    let settings = SinkSettings { name: None, description, kind: Some(kind), delivery, timeout_ms: None };
     let created = call.control.create_sink(call.tenant, settings).await;
     let created = created.map_err(|error| {
         let refusal = TwilioError::from(error).of_wrong_request(NOT_CREATED);
@@ -119,8 +119,13 @@ pub(super) async fn validate(call: &Call) -> Result<TwilioResponse, TwilioError>
     Ok(TwilioResponse::created(&json!({ "result": "valid" })))
 }
 
-/// A request about one sink is wrong in its name alone.
+/// Converts the error of a sink lookup. Twilio has no names, so an unknown name is reported as a malformed SID.
 pub(super) fn refusal(error: ControlError) -> TwilioError {
+    if let ControlError::Catalog(ChangeError::NotFound { name, .. }) = &error
+        && let Err(malformed) = name.parse::<SinkId>()
+    {
+        return TwilioError::new(StatusCode::BAD_REQUEST, SID_MALFORMED, malformed.to_string());
+    }
     TwilioError::from(error).of_wrong_request(SID_MALFORMED)
 }
 

@@ -30,10 +30,11 @@ struct ChosenType {
 }
 
 pub(super) async fn list(call: &Call) -> Result<TwilioResponse, TwilioError> {
-    let sink = call.parameters.get("SinkSid");
+    let sink =
+        call.parameters.get("SinkSid").map(|sink| call.control.sink_id(call.tenant, "SinkSid", sink).ok());
     let all = ListRequest { after: None, limit: usize::MAX };
     let mut subscriptions = call.control.list_subscriptions(call.tenant, &all)?.items;
-    subscriptions.retain(|status| sink.is_none_or(|sink| status.subscription.sink.to_string() == sink));
+    subscriptions.retain(|status| sink.is_none_or(|sink| sink == Some(status.subscription.sink)));
     let listed = |item: SubscriptionStatus| PageItem { key: item.subscription.id, item: item.subscription };
     let subscriptions = subscriptions.into_iter().map(listed).collect();
     page::answer(call, "subscriptions", &["SinkSid"], subscriptions, |subscription| {
@@ -56,6 +57,7 @@ pub(super) async fn create(call: &Call) -> Result<TwilioResponse, TwilioError> {
     selectors.iter().try_for_each(|selector| check_type(call, &selector.event_type))?;
     let includes_subaccounts = call.parameters.parsed(SUBACCOUNTS)?.unwrap_or(false);
     let settings = SubscriptionSettings {
+        name: None,
         description,
         sink_id,
         selectors,

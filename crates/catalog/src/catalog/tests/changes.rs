@@ -29,7 +29,7 @@ fn webhook(secret: &str) -> SinkConfig {
 }
 
 fn new_sink(description: &str, config: SinkConfig) -> NewSink {
-    NewSink { description: description.to_owned(), config, delivery: DeliverySettings::default() }
+    NewSink { name: None, description: description.to_owned(), config, delivery: DeliverySettings::default() }
 }
 
 fn subscription(sink: SinkId, types: &[(&str, Option<u32>)]) -> NewSubscription {
@@ -37,6 +37,7 @@ fn subscription(sink: SinkId, types: &[(&str, Option<u32>)]) -> NewSubscription 
         .iter()
         .map(|(name, version)| SubscribedType { event_type: (*name).to_owned(), schema_version: *version });
     NewSubscription {
+        name: None,
         description: String::new(),
         sink,
         types: types.collect(),

@@ -38,6 +38,7 @@ fn change() -> impl Strategy<Value = Change> {
                 schema_version: expected_revision.map(|_| 1),
             }];
             let spec = NewSubscription {
+                name: None,
                 description: String::new(),
                 sink: sink_id,
                 types,

@@ -7,6 +7,7 @@ fn refusal(error: &ChangeError) -> String {
     match error {
         ChangeError::NotFound { kind, name } => format!("not found: {kind} {name}"),
         ChangeError::Exists { kind, name } => format!("exists: {kind} {name}"),
+        ChangeError::NameTaken { kind, name } => format!("name taken: {kind} {name}"),
         ChangeError::Invalid { field, .. } => format!("invalid: {field}"),
         ChangeError::Stale { kind, revision, .. } => format!("stale: {kind} at {revision}"),
         ChangeError::InUse { kind, name, by } => format!("in use: {kind} {name} by {by}"),

@@ -91,6 +91,7 @@ fn subscription() -> Subscription {
     Subscription {
         id: SubscriptionId::from_bytes([1; 16]),
         account: account().account.id,
+        name: None,
         description: String::new(),
         sink: SinkId::from_bytes([3; 16]),
         types: Vec::new(),

@@ -4,7 +4,7 @@ use std::{fmt::Debug, mem::take, time::Duration};
 
 use fanfare_control::{
     ActivityRequest, AttemptOutcome, AttemptRecord, AuditRecord, Control, ErrorRecord, EventStatus,
-    ListRequest, RouteFilter,
+    ListRequest,
 };
 use fanfare_model::KeyHash;
 use fanfare_proto::v1;
@@ -38,7 +38,8 @@ impl v1::activity_service_server::ActivityService for ActivityLogs {
     ) -> Result<Response<v1::ListAttemptsResponse>, Status> {
         let (tenant, mut request) = open(request)?;
         let (list, page) = paged(take(&mut request.page_size), &take(&mut request.page_token), &request)?;
-        let route = RouteFilter::parse(&request.subscription_id, &request.sink_id).map_err(Problem::from)?;
+        let route =
+            self.0.route_filter(tenant, &request.subscription_id, &request.sink_id).map_err(Problem::from)?;
         let (outcomes, event_id) = (outcomes(&request.outcomes)?, present(request.event_id));
         let page = activity_request(request.times, page)?;
         let listed = self
@@ -72,7 +73,8 @@ impl v1::activity_service_server::ActivityService for ActivityLogs {
     ) -> Result<Response<v1::ListErrorsResponse>, Status> {
         let (tenant, mut request) = open(request)?;
         let (list, page) = paged(take(&mut request.page_size), &take(&mut request.page_token), &request)?;
-        let route = RouteFilter::parse(&request.subscription_id, &request.sink_id).map_err(Problem::from)?;
+        let route =
+            self.0.route_filter(tenant, &request.subscription_id, &request.sink_id).map_err(Problem::from)?;
         let page = activity_request(request.times, page)?;
         let listed = self.0.list_errors(tenant, page, route).await.map_err(Problem::from)?;
         let errors = listed.items.into_iter().map(error).collect();

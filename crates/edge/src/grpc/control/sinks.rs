@@ -62,7 +62,10 @@ impl v1::sink_service_server::SinkService for ControlServices {
         request: Request<v1::UpdateSinkRequest>,
     ) -> Result<Response<v1::UpdateSinkResponse>, Status> {
         let (tenant, request) = open(request)?;
-        let update = Update::new("sink", request.sink, request.update_mask)?;
+        let mut update = Update::new("sink", request.sink, request.update_mask)?;
+        // The mask may include the ID, which must then equal the stored one.
+        update.given.id =
+            self.control.sink_id(tenant, "sink.id", &update.given.id).map_err(Problem::from)?.to_string();
         let given = &update.given;
         if is_masked(given) {
             let stored = self.control.sink(tenant, &given.id).map_err(Problem::from)?;
@@ -192,7 +195,13 @@ fn settings(sink: v1::Sink) -> Result<SinkSettings, Problem> {
             v1::DeliveryProfile::Twilio => DeliveryProfile::Twilio,
         },
     };
-    Ok(SinkSettings { description: sink.description, kind: kind.transpose()?, delivery, timeout_ms })
+    Ok(SinkSettings {
+        name: present(sink.name),
+        description: sink.description,
+        kind: kind.transpose()?,
+        delivery,
+        timeout_ms,
+    })
 }
 
 fn headers(given: Vec<v1::WebhookHeader>) -> Result<BTreeMap<String, Secret>, Problem> {
@@ -267,6 +276,7 @@ fn to_message(sink: &Sink) -> v1::Sink {
     };
     v1::Sink {
         id: sink.id.to_string(),
+        name: sink.name.clone().unwrap_or_default(),
         description: sink.description.clone(),
         kind: Some(kind),
         create_time: Some(to_api(sink.created)),

@@ -11,6 +11,7 @@ pub(super) async fn get(
     id: &str,
 ) -> Result<v1::SubscriptionStats, Problem> {
     control.ensure_stats_linearizable(tenant).await?;
+    let id = &control.subscription_id(tenant, "id", id)?.to_string();
     message(control, tenant, id, control.timed_subscription_stats(tenant, id).await?)
 }
 

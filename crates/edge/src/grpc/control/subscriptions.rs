@@ -7,7 +7,7 @@ use fanfare_model::{SubscribedType, Subscription};
 use fanfare_proto::v1::{self, selector::Version};
 use tonic::{Request, Response, Status};
 
-use super::{ControlServices, Update, open, required, stats};
+use super::{ControlServices, Update, open, present, required, stats};
 use crate::{
     grpc::{position::start_from_api, time::to_api},
     page::PagedList,
@@ -57,7 +57,10 @@ impl v1::subscription_service_server::SubscriptionService for ControlServices {
         request: Request<v1::UpdateSubscriptionRequest>,
     ) -> Result<Response<v1::UpdateSubscriptionResponse>, Status> {
         let (tenant, request) = open(request)?;
-        let update = Update::new("subscription", request.subscription, request.update_mask)?;
+        let mut update = Update::new("subscription", request.subscription, request.update_mask)?;
+        // The mask may include the ID, which must then equal the stored one.
+        let id = self.control.subscription_id(tenant, "subscription.id", &update.given.id);
+        update.given.id = id.map_err(Problem::from)?.to_string();
         let change = |stored: &Subscription| {
             let settings = settings(update.apply(&stored_message(stored))?);
             Ok(SubscriptionSettings { drains_old_sink: request.drain_old_sink, ..settings })
@@ -142,6 +145,7 @@ fn settings(subscription: v1::Subscription) -> SubscriptionSettings {
         },
     };
     SubscriptionSettings {
+        name: present(subscription.name),
         description: subscription.description,
         sink_id: subscription.sink_id,
         includes_subaccounts: subscription.receive_events_from_subaccounts,
@@ -161,6 +165,7 @@ fn stored_message(subscription: &Subscription) -> v1::Subscription {
     };
     v1::Subscription {
         id: subscription.id.to_string(),
+        name: subscription.name.clone().unwrap_or_default(),
         description: subscription.description.clone(),
         sink_id: subscription.sink.to_string(),
         selectors: subscription.types.iter().map(selector).collect(),

@@ -307,6 +307,7 @@ async fn numbers_that_would_miss_a_partition_are_refused() {
         let types =
             vec![fanfare_model::SubscribedType { event_type: "paid".to_owned(), schema_version: None }];
         let new = fanfare_catalog::NewSubscription {
+            name: None,
             description: String::new(),
             sink,
             types,
