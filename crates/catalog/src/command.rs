@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 
 use fanfare_model::{
-    AccountId, BrokerId, KeyId, PartitionId, ReplicaId, Secret, SinkConfig, SinkId, StartAt, Stream,
-    SubscriptionId, Timestamp,
+    AccountId, BrokerId, Compatibility, KeyId, PartitionId, ReplicaId, Secret, SinkConfig, SinkId, StartAt,
+    Stream, SubscriptionId, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
     AccountLimits, Actor, ChangeError, ClusterChange, ClusterView, FORMAT_VERSION, Feature, NewEventType,
-    NewSink, NewSubscription, RequestId, Role, json_schema::Compatibility,
+    NewSink, NewSubscription, RequestId, Role,
 };
 
 /// One change, at one time.

@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use fanfare_model::Timestamp;
+use fanfare_model::{Compatibility, Timestamp};
 use serde::{Deserialize, Serialize};
-
-use crate::json_schema::Compatibility;
 
 /// Where an event type is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -21,8 +21,6 @@ mod key;
 mod request;
 mod subscription;
 
-pub mod json_schema;
-
 mod change_proposer;
 mod command;
 mod encryption;

@@ -2,14 +2,12 @@
 
 use std::{fmt::Display, str::FromStr, sync::Arc};
 
-use fanfare_catalog::{
-    AccountView, Catalog, ChangeError, RequestId, Tenant,
-    json_schema::{Compatibility, IncompatibleVersions},
-};
+use fanfare_catalog::{AccountView, Catalog, ChangeError, RequestId, Tenant};
 use fanfare_delivery::Delivery;
 use fanfare_environment::Environment;
 use fanfare_fairness::FairLimiter;
-use fanfare_model::AccountId;
+use fanfare_json_schema::{IncompatibleVersions, check_compatibility};
+use fanfare_model::{AccountId, Compatibility};
 use fanfare_sinks::Factory;
 
 use crate::{
@@ -21,7 +19,7 @@ use crate::{
 /// Comparisons of schema versions at once; an account has one.
 const COMPARISONS_MAX: usize = 2;
 
-/// Does what [`Compatibility::check`] does. Blocking.
+/// Does what [`check_compatibility`] does. Blocking.
 pub type CompatibilityCheck = fn(Compatibility, &str, &str) -> Result<(), IncompatibleVersions>;
 
 /// Controls the catalog and what follows it. Cheap to clone.
@@ -39,7 +37,7 @@ impl Control {
     #[must_use]
     pub fn new(catalog: Catalog, delivery: Delivery, sinks: Factory, environment: Environment) -> Self {
         let comparisons = FairLimiter::new(COMPARISONS_MAX, 1);
-        Self { catalog, delivery, sinks, environment, compatibility_check: Compatibility::check, comparisons }
+        Self { catalog, delivery, sinks, environment, compatibility_check: check_compatibility, comparisons }
     }
 
     /// The same, with another way to compare versions of schemas than in this process.

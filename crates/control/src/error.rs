@@ -1,10 +1,8 @@
 //! Reasons why a request is not carried out.
 
-use fanfare_catalog::{
-    ChangeError, ObjectKind, Role,
-    json_schema::{IncompatibleVersions, SchemaProblem},
-};
+use fanfare_catalog::{ChangeError, ObjectKind, Role};
 use fanfare_delivery::{ReadError, RouteError};
+use fanfare_json_schema::{IncompatibleVersions, SchemaProblem};
 use fanfare_model::{RedriveId, SubscriptionId};
 use fanfare_sinks::{ConfigError, Failure};
 

@@ -29,7 +29,6 @@ pub use fanfare_activity::{AttemptOutcome, AttemptRecord, ErrorRecord};
 pub use fanfare_catalog::{
     Account, AccountLimits, ApiKey, AuditRecord, ChangeError, EventType, EventTypeStatus, ObjectKind,
     OwnLimits, RequestId, Role, Schema, SchemaSettings, SchemaVersion, Tenant,
-    json_schema::{Compatibility, SchemaProblem, dataschema_uri},
 };
 pub use fanfare_cluster::{
     ClusterControl, ClusterStatus, LeaderChangeError, MembershipChangeError, NodeState, NodeStatus,
@@ -39,6 +38,8 @@ pub use fanfare_delivery::{
     DeadLetter, DeadLetterFilter, DeadLetterOrder, EventStatus, ReadError, Redrive, RedriveKind,
     RedriveState, RouteError, State as DeliveryState, SubscriptionStats, Withdrawals,
 };
+pub use fanfare_json_schema::{SchemaProblem, dataschema_uri};
+pub use fanfare_model::Compatibility;
 pub use fanfare_sinks::{ConfigError, Delivery, event_json};
 
 pub use self::{

@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use fanfare_catalog::{
-    ChangeError, ObjectKind, Schema, SchemaSettings, SchemaVersion, Tenant,
-    json_schema::{self, SchemaProblem},
-};
+use fanfare_catalog::{ChangeError, ObjectKind, Schema, SchemaSettings, SchemaVersion, Tenant};
+use fanfare_json_schema::SchemaProblem;
 use fanfare_model::{SubscribedType, SubscriptionId};
 
 use crate::{
@@ -173,12 +171,12 @@ impl Control {
         if document.is_empty() {
             return Err(FieldViolation::required("document").into());
         }
-        if document.len() > json_schema::DOCUMENT_BYTES_MAX {
-            let (size_bytes, limit_bytes) = (document.len(), json_schema::DOCUMENT_BYTES_MAX);
+        if document.len() > fanfare_json_schema::DOCUMENT_BYTES_MAX {
+            let (size_bytes, limit_bytes) = (document.len(), fanfare_json_schema::DOCUMENT_BYTES_MAX);
             return Err(SchemaProblem::TooLarge { size_bytes, limit_bytes }.into());
         }
         let document = document.to_owned();
-        Ok(self.environment.run_blocking(move || json_schema::compile(&document).map(drop)).await?)
+        Ok(self.environment.run_blocking(move || fanfare_json_schema::compile(&document).map(drop)).await?)
     }
 
     /// Returns up to 10,000 subscriptions that select an event type validated by the schema. For a system schema, this includes

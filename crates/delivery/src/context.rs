@@ -5,7 +5,8 @@ use std::{
     time::Duration,
 };
 
-use fanfare_catalog::{Catalog, json_schema::SchemaCache};
+use fanfare_catalog::Catalog;
+use fanfare_json_schema::SchemaCache;
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 

@@ -7,9 +7,10 @@ use std::{
 };
 
 use fanfare_activity::{ActivityReader, Recorder};
-use fanfare_catalog::{Catalog, json_schema::SchemaCache};
+use fanfare_catalog::Catalog;
 use fanfare_cluster::{Directory, RouteError};
 use fanfare_environment::Environment;
+use fanfare_json_schema::SchemaCache;
 use fanfare_model::{AccountId, PartitionId, SinkId, Stream, Subscription, SubscriptionId, Timestamp};
 use fanfare_partition::{Partition, ReadError};
 use fanfare_sinks::Factory;

@@ -11,7 +11,8 @@ mod schema_pin;
 
 use std::sync::Arc;
 
-use fanfare_catalog::{AccountView, json_schema::SchemaCache};
+use fanfare_catalog::AccountView;
+use fanfare_json_schema::SchemaCache;
 use fanfare_model::Subscription;
 
 pub(crate) use self::{

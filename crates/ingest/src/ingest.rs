@@ -5,12 +5,10 @@ use std::{
     time::Duration,
 };
 
-use fanfare_catalog::{
-    AccountView, Catalog, Tenant,
-    json_schema::{CompiledSchema, SchemaCache},
-};
+use fanfare_catalog::{AccountView, Catalog, Tenant};
 use fanfare_cluster::Directory;
 use fanfare_environment::Environment;
+use fanfare_json_schema::{CompiledSchema, SchemaCache};
 use fanfare_model::PartitionId;
 use fanfare_partition::Role;
 use tokio::sync::OwnedSemaphorePermit;

@@ -1,6 +1,6 @@
 //! Reasons why an event is not committed; each tells the producer whether to change the event, to wait, or to stop.
 
-use fanfare_catalog::json_schema::{DataProblem, SchemaProblem};
+use fanfare_json_schema::{DataProblem, SchemaProblem};
 use fanfare_model::Offset;
 use fanfare_partition::AppendError;
 

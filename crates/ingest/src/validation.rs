@@ -4,7 +4,8 @@
 
 use std::sync::Arc;
 
-use fanfare_catalog::{AccountView, EventType, EventTypeStatus, Schema, json_schema::parse_dataschema};
+use fanfare_catalog::{AccountView, EventType, EventTypeStatus, Schema};
+use fanfare_json_schema::parse_dataschema;
 use fanfare_model::{AttributeValue, Data, Event, EventError, EventIdHash, KeyHash, is_json_content};
 
 use crate::refusal::Refusal;

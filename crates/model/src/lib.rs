@@ -8,6 +8,7 @@ mod event;
 mod hash;
 mod partition;
 mod position;
+mod schema;
 mod sid;
 mod sink;
 mod subscription;
@@ -18,6 +19,7 @@ pub use event::{ACCOUNT_ATTRIBUTE, AttributeValue, Data, Event, EventError, with
 pub use hash::{EventIdHash, KeyHash, body_checksum};
 pub use partition::{PartitionId, Stream};
 pub use position::{Offset, Timestamp};
+pub use schema::Compatibility;
 pub use sid::{AccountId, KeyId, RedriveId, SidError, SinkId, SubscriptionId};
 pub use sink::{
     ClientCertificate, DeliveryProfile, DeliverySettings, KinesisConfig, NextAuthToken, PreviousSecret,

@@ -11,7 +11,8 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use fanfare_catalog::json_schema::{Compatibility, IncompatibleVersions};
+use fanfare_json_schema::{IncompatibleVersions, check_compatibility};
+use fanfare_model::Compatibility;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +28,7 @@ struct Comparison {
     new: String,
 }
 
-/// As [`Compatibility::check`]; a comparison that does not end leaves the question open. Blocking.
+/// As [`check_compatibility`]; a comparison that does not end leaves the question open. Blocking.
 pub(crate) fn check(promise: Compatibility, old: &str, new: &str) -> Result<(), IncompatibleVersions> {
     if promise == Compatibility::None {
         return Ok(());
@@ -37,7 +38,7 @@ pub(crate) fn check(promise: Compatibility, old: &str, new: &str) -> Result<(), 
             error = format!("{error:#}"),
             "failed to compare two versions of a schema; the new one is refused"
         );
-        Err(promise.undecided())
+        Err(IncompatibleVersions::undecided(promise))
     })
 }
 
@@ -66,5 +67,5 @@ pub(crate) fn run() -> anyhow::Result<()> {
         setrlimit(resource, Rlimit { current: Some(max), maximum: Some(max) })?;
     }
     let Comparison { promise, old, new } = serde_json::from_reader(io::stdin().lock())?;
-    Ok(serde_json::to_writer(io::stdout().lock(), &promise.check(&old, &new))?)
+    Ok(serde_json::to_writer(io::stdout().lock(), &check_compatibility(promise, &old, &new))?)
 }

@@ -7,15 +7,14 @@ mod refusals;
 mod requests;
 
 use fanfare_model::{
-    BrokerId, ClientCertificate, DeliverySettings, KeyId, KinesisConfig, PartitionId, Secret, SinkConfig,
-    SinkId, StartAt, SubscribedType, SubscriptionId, WebhookConfig, WebhookMethod,
+    BrokerId, ClientCertificate, Compatibility, DeliverySettings, KeyId, KinesisConfig, PartitionId, Secret,
+    SinkConfig, SinkId, StartAt, SubscribedType, SubscriptionId, WebhookConfig, WebhookMethod,
 };
 
 use super::*;
 use crate::{
     AccountLimits, ClusterChange, EventTypeStatus, NewEventType, NewSink, NewSubscription, OwnLimits, Role,
     command::{CreatedSubscription, KeyRecord, NewAccount, NewBroker},
-    json_schema::Compatibility,
 };
 
 const ACCOUNT: AccountId = AccountId::from_bytes([0xA; 16]);

@@ -2,7 +2,8 @@
 
 use std::{ops::Range, sync::Arc};
 
-use fanfare_catalog::{AccountView, json_schema::SchemaCache};
+use fanfare_catalog::AccountView;
+use fanfare_json_schema::SchemaCache;
 use fanfare_model::{Offset, SinkId, Subscription};
 use fanfare_partition::{AttachedFilter, Attachment};
 

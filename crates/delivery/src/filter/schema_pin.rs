@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fanfare_catalog::json_schema::{SchemaCache, dataschema_uri, parse_dataschema};
+use fanfare_json_schema::{SchemaCache, dataschema_uri, parse_dataschema};
 use fanfare_model::{Event, Timestamp, is_json_content};
 
 /// The schema version at which a subscription receives one event type.

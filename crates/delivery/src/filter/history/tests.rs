@@ -175,7 +175,7 @@ fn schema(id: &str) -> Schema {
     Schema {
         id: id.to_owned(),
         description: String::new(),
-        compatibility: fanfare_catalog::json_schema::Compatibility::default(),
+        compatibility: fanfare_model::Compatibility::default(),
         versions: vec![version],
         created: Timestamp(0),
         revision: 1,

@@ -8,7 +8,7 @@ use super::{
     Excess, NESTED_LEVELS, SUBSCHEMAS_MAX, StepTable, Unresolved,
     pattern::{pattern_bytes, pattern_steps},
 };
-use crate::json_schema::DATA_DEPTH_MAX;
+use crate::DATA_DEPTH_MAX;
 
 /// Steps of a metaschema for one value.
 const METASCHEMA_STEPS: u64 = 1_000;

@@ -4,7 +4,7 @@ use super::{pattern::pattern_states, *};
 
 fn size(data: &Value) -> DataSize {
     let text = data.to_string();
-    super::super::tree::Tree::parse(&text, DATA_DEPTH_MAX).unwrap().size()
+    crate::tree::Tree::parse(&text, DATA_DEPTH_MAX).unwrap().size()
 }
 
 fn steps(schema: &Value, data: &Value) -> u64 {

@@ -25,7 +25,7 @@ struct ClosedCopies<'a> {
 
 /// The document with a ban on what it does not mention, wherever a subschema stands alone: a part of a composed schema describes
 /// other data than the whole.
-pub(super) fn closed(document: &Value) -> Value {
+pub(crate) fn closed(document: &Value) -> Value {
     let Value::Object(members) = document else { return document.clone() };
     let follows_references = !members.values().any(has_names);
     let mut copies =

@@ -1,3 +1,4 @@
+use fanfare_model::Compatibility;
 use serde_json::json;
 
 use super::*;
@@ -116,7 +117,7 @@ fn documents_in_the_dialect_of_twilio_are_draft_7() {
         schema.validate(Data::Text(r#"{"to": "+1"}"#)).is_ok()
             && schema.validate(Data::Text(r#"{"to": 1}"#)).is_err()
     );
-    Compatibility::Full.check(&document.to_string(), &document.to_string()).unwrap();
+    check_compatibility(Compatibility::Full, &document.to_string(), &document.to_string()).unwrap();
 }
 
 #[test]

@@ -13,7 +13,7 @@ use jsonschema_value::LazyInstance;
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Number, Value};
 
-use super::cost::DataSize;
+use crate::cost::DataSize;
 
 /// Values that one error repeats at most.
 const EXCERPT_VALUES_MAX: usize = 64;
@@ -21,7 +21,7 @@ const EXCERPT_VALUES_MAX: usize = 64;
 const EXCERPT_TEXT_BYTES_MAX: usize = 256;
 
 #[derive(Debug, PartialEq)]
-pub(super) enum Tree<'a> {
+pub(crate) enum Tree<'a> {
     Null,
     Boolean(bool),
     Number(Number),
@@ -33,7 +33,7 @@ pub(super) enum Tree<'a> {
 
 /// The reason for which a text is not parsed.
 #[derive(Debug)]
-pub(super) enum ParseError {
+pub(crate) enum ParseError {
     NotJson(serde_json::Error),
     TooDeep,
     /// An object has two members of this name.
@@ -42,7 +42,7 @@ pub(super) enum ParseError {
 
 impl<'a> Tree<'a> {
     /// Parses a text of at most `levels` levels of arrays and objects.
-    pub(super) fn parse(json: &'a str, levels: usize) -> Result<Self, ParseError> {
+    pub(crate) fn parse(json: &'a str, levels: usize) -> Result<Self, ParseError> {
         let refused = Cell::new(None);
         let mut deserializer = serde_json::Deserializer::from_str(json);
         Seed { levels, refused: &refused }
@@ -52,7 +52,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Values and texts by level.
-    pub(super) fn size(&self) -> DataSize {
+    pub(crate) fn size(&self) -> DataSize {
         let mut size = DataSize::default();
         self.add_to(&mut size, 0, 0);
         size
@@ -238,7 +238,7 @@ impl<'de> Visitor<'de> for Name {
 }
 
 /// The representation that validators are compiled for.
-pub(super) struct Borrowed;
+pub(crate) struct Borrowed;
 
 impl Json for Borrowed {
     type Node<'a> = &'a Tree<'a>;
@@ -368,7 +368,7 @@ impl<'a> Object<'a, Borrowed> for &'a [(Cow<'a, str>, Tree<'a>)] {
     }
 }
 
-pub(super) struct Members<'a>(std::slice::Iter<'a, (Cow<'a, str>, Tree<'a>)>);
+pub(crate) struct Members<'a>(std::slice::Iter<'a, (Cow<'a, str>, Tree<'a>)>);
 
 impl<'a> Iterator for Members<'a> {
     type Item = (&'a str, &'a Tree<'a>);

@@ -26,22 +26,22 @@ use std::fmt;
 use serde_json::Value;
 
 use self::graph::Graph;
-use super::DATA_DEPTH_MAX;
+use crate::DATA_DEPTH_MAX;
 
 /// Subschemas of one document, those that are referred to counted once.
-pub(super) const SUBSCHEMAS_MAX: usize = 20_000;
+pub(crate) const SUBSCHEMAS_MAX: usize = 20_000;
 /// Work of compiling a document, in subschemas compiled.
-pub(super) const COMPILED_MAX: u64 = 200_000;
+pub(crate) const COMPILED_MAX: u64 = 200_000;
 /// Steps for a value without children: no value is cheaper.
-pub(super) const FLAT_STEPS_MAX: u64 = 400_000;
+pub(crate) const FLAT_STEPS_MAX: u64 = 400_000;
 /// Steps for a value among others of [`NESTED_LEVELS`] levels.
-pub(super) const NESTED_STEPS_MAX: u64 = 1_000_000;
+pub(crate) const NESTED_STEPS_MAX: u64 = 1_000_000;
 /// Levels of ordinary data.
-pub(super) const NESTED_LEVELS: usize = 4;
+pub(crate) const NESTED_LEVELS: usize = 4;
 /// Subschemas that are applied within each other: a small part of a thread's stack.
-pub(super) const CHAIN_MAX: u32 = 512;
+pub(crate) const CHAIN_MAX: u32 = 512;
 /// The same for data of [`NESTED_LEVELS`] levels. Compiling follows such chains, too, and takes more of the stack for each link.
-pub(super) const NESTED_CHAIN_MAX: u32 = 128;
+pub(crate) const NESTED_CHAIN_MAX: u32 = 128;
 /// Bytes of text that count like a value.
 const UNIT_BYTES: u64 = 16;
 /// Widths for which the bound of a document with `unevaluated*` is computed: powers of this.
@@ -50,7 +50,7 @@ const WIDTHS: usize = 8;
 
 /// The limit that a document exceeds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Excess {
+pub(crate) enum Excess {
     Subschemas,
     Compiled {
         subschemas: u64,
@@ -106,22 +106,22 @@ impl fmt::Display for Excess {
 
 /// Bounds of the steps of a document.
 #[derive(Debug)]
-pub(super) struct CostBound {
+pub(crate) struct CostBound {
     /// By width of data.
     tables: Vec<StepTable>,
-    pub(super) unresolved: Option<Unresolved>,
+    pub(crate) unresolved: Option<Unresolved>,
     /// Deepest nesting of data whose validation keeps within [`CHAIN_MAX`].
-    pub(super) data_depth_max: usize,
+    pub(crate) data_depth_max: usize,
     /// Memory of the compiled document, about.
-    pub(super) memory_bytes: u64,
+    pub(crate) memory_bytes: u64,
 }
 
 /// A reference that is not known to lead anywhere. The bounds do not hold, if the validator finds its target.
 #[derive(Debug)]
-pub(super) struct Unresolved {
-    pub(super) reference: String,
+pub(crate) struct Unresolved {
+    pub(crate) reference: String,
     /// It names a resource of the document.
-    pub(super) is_inside: bool,
+    pub(crate) is_inside: bool,
 }
 
 /// Bounds for data of a width.
@@ -135,7 +135,7 @@ struct StepTable {
 
 /// Size of data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct DataSize {
+pub(crate) struct DataSize {
     /// Values, and units of text, by level below the root.
     units: [u64; DATA_DEPTH_MAX + 1],
     /// Most children of one value.
@@ -150,7 +150,7 @@ impl Default for DataSize {
 
 impl DataSize {
     /// Adds a value of `text_bytes`, its name among them, with so many children.
-    pub(super) fn add(&mut self, level: usize, text_bytes: usize, children: usize) {
+    pub(crate) fn add(&mut self, level: usize, text_bytes: usize, children: usize) {
         if let Some(units) = self.units.get_mut(level) {
             *units += 1 + text_bytes as u64 / UNIT_BYTES;
         }
@@ -163,7 +163,7 @@ impl CostBound {
     ///
     /// # Errors
     /// If compiling the document or validating ordinary data may take too long.
-    pub(super) fn of(schema: &Value) -> Result<Self, Excess> {
+    pub(crate) fn of(schema: &Value) -> Result<Self, Excess> {
         let mut graph = Graph::new(schema);
         graph.build()?;
         let order = graph.in_place_order()?;
@@ -196,7 +196,7 @@ impl CostBound {
     }
 
     /// Most steps that data of so many bytes can take. Needs no look at the data, and is far above the truth.
-    pub(super) fn of_bytes(&self, bytes: usize) -> u64 {
+    pub(crate) fn of_bytes(&self, bytes: usize) -> u64 {
         let bytes = bytes as u64;
         // A value takes two bytes at least, with the comma.
         let units = bytes / 2 + 1 + bytes / UNIT_BYTES;
@@ -204,7 +204,7 @@ impl CostBound {
     }
 
     /// Most steps that data of this size can take.
-    pub(super) fn of_data(&self, size: &DataSize) -> u64 {
+    pub(crate) fn of_data(&self, size: &DataSize) -> u64 {
         let table = self.table(size.width);
         let depth = size.units.iter().rposition(|units| *units > 0).unwrap_or(0);
         let units: u64 = size.units.iter().sum();

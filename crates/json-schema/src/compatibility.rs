@@ -6,29 +6,15 @@
 
 use std::fmt;
 
+use fanfare_model::Compatibility;
 use jsonschema::canonical::{self, CanonicalSchema, Containment, Satisfiability};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{parse, written};
+use crate::{parse, written};
 
 /// Longest text of the data that are not compatible.
 const WITNESS_CHARS_MAX: usize = 400;
-
-/// Promise of a schema's versions to each other. The names are those of Confluent's registry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Compatibility {
-    /// Data of the version before are valid by the new one.
-    #[default]
-    Backward,
-    /// Data of the new version are valid by the one before.
-    Forward,
-    /// Both.
-    Full,
-    /// None.
-    None,
-}
 
 /// Data for which a new version breaks its schema's promise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,39 +31,41 @@ pub enum RefusingVersion {
     Latest,
 }
 
-impl Compatibility {
-    /// The refusal of a version that could not be compared.
+impl IncompatibleVersions {
+    /// Returns the error for two versions whose comparison under `rule` did not finish.
     #[must_use]
-    pub fn undecided(self) -> IncompatibleVersions {
-        let refusing = if self == Self::Forward { RefusingVersion::Latest } else { RefusingVersion::New };
-        IncompatibleVersions { refusing, data: None }
+    pub fn undecided(rule: Compatibility) -> Self {
+        let refusing =
+            if rule == Compatibility::Forward { RefusingVersion::Latest } else { RefusingVersion::New };
+        Self { refusing, data: None }
     }
+}
 
-    /// Refuses the document of a new version that does not keep the promise to `old`. Neither the time nor the stack that this takes
-    /// has a limit: a node calls it in another process.
-    ///
-    /// # Errors
-    /// If there are data that the one version allows and the other refuses, or that cannot be excluded.
-    pub fn check(self, old: &str, new: &str) -> Result<(), IncompatibleVersions> {
-        let (backward, forward) = match self {
-            Self::Backward => (true, false),
-            Self::Forward => (false, true),
-            Self::Full => (true, true),
-            Self::None => (false, false),
-        };
-        let refused = |by: &str, of: &str, refusing| match refused_data(by, of) {
-            RefusedData::Nothing => Ok(()),
-            RefusedData::Data(schema) => Err(IncompatibleVersions { refusing, data: Some(schema) }),
-            RefusedData::Unknown => Err(IncompatibleVersions { refusing, data: None }),
-        };
-        if backward {
-            refused(new, old, RefusingVersion::New)?;
-        }
-        if forward {
-            refused(old, new, RefusingVersion::Latest)?;
-        }
-        Ok(())
+/// Checks that the schema document `new` is compatible with `old` under `rule`.
+///
+/// The check has no time or stack limit, so a node runs it in a child process.
+///
+/// # Errors
+/// If one version rejects data that the other allows, or if that cannot be ruled out.
+pub fn check_compatibility(rule: Compatibility, old: &str, new: &str) -> Result<(), IncompatibleVersions> {
+    let (backward, forward) = match rule {
+        Compatibility::Backward => (true, false),
+        Compatibility::Forward => (false, true),
+        Compatibility::Full => (true, true),
+        Compatibility::None => (false, false),
+    };
+    let refused = |by: &str, of: &str, refusing| match refused_data(by, of) {
+        RefusedData::Nothing => Ok(()),
+        RefusedData::Data(schema) => Err(IncompatibleVersions { refusing, data: Some(schema) }),
+        RefusedData::Unknown => Err(IncompatibleVersions { refusing, data: None }),
+    };
+    if backward {
+        refused(new, old, RefusingVersion::New)?;
     }
+    if forward {
+        refused(old, new, RefusingVersion::Latest)?;
+    }
+    Ok(())
 }
 
 impl fmt::Display for IncompatibleVersions {
@@ -148,7 +136,7 @@ mod tests {
     /// Whether a change keeps the promise backward and forward.
     fn kept(old: &Value, new: &Value) -> (bool, bool) {
         let (old, new) = (old.to_string(), new.to_string());
-        let keeps = |promise: Compatibility| promise.check(&old, &new).is_ok();
+        let keeps = |rule| check_compatibility(rule, &old, &new).is_ok();
         let kept = (keeps(Compatibility::Backward), keeps(Compatibility::Forward));
         assert_eq!(keeps(Compatibility::Full), kept.0 && kept.1);
         assert!(keeps(Compatibility::None));
@@ -227,7 +215,7 @@ mod tests {
     fn a_refusal_shows_the_data_that_break() {
         let old = order(json!({ "id": { "type": "string" } }), &["id"]).to_string();
         let new = order(json!({ "id": { "type": "string", "maxLength": 8 } }), &["id"]).to_string();
-        let refused = Compatibility::Backward.check(&old, &new).unwrap_err();
+        let refused = check_compatibility(Compatibility::Backward, &old, &new).unwrap_err();
         assert!(refused.to_string().contains(r#""minLength":9"#), "{refused}");
         assert!(
             refused.to_string().starts_with("the new version refuses data that the latest one allows"),

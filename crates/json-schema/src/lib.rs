@@ -1,7 +1,7 @@
-//! JSON Schemas as the broker understands them: compiled offline, with bounded cost.
+//! JSON Schema compilation and validation with bounded cost, and compatibility checks between schema versions.
 //!
-//! Registering a schema, publishing an event and delivering an event at a pinned version use the same validators, so
-//! that all three agree. Nothing is fetched: a reference that leaves the document is refused.
+//! Schema registration, publishing and delivery at a pinned version all use the same validators, so their results
+//! agree. Nothing is fetched over the network: a reference to another document is rejected.
 
 mod compatibility;
 mod cost;
@@ -22,7 +22,7 @@ use jsonschema::{PatternOptions, Retrieve, Uri, ValidationError, Validator, erro
 use parking_lot::RwLock;
 use serde_json::Value;
 
-pub use self::compatibility::{Compatibility, IncompatibleVersions, RefusingVersion};
+pub use self::compatibility::{IncompatibleVersions, RefusingVersion, check_compatibility};
 use self::{
     cost::{CostBound, Unresolved},
     tree::{Borrowed, ParseError, Tree},
