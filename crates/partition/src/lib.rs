@@ -2,66 +2,61 @@
 //!
 //! Owns the formats of entries, commands and checkpoints, the pure state machine over them, and the one task that
 //! writes. It delivers nothing, parses no event, and acknowledges an event only after its entry is applied.
+//!
+//! Start with the [`Partition`] handle. Then follow an event through the modules: `format` encodes it, `append` proposes
+//! it, `machine` applies the committed entry to `state`, and `read` returns it.
 
-mod batch;
-mod budgets;
-mod cursor;
 mod error;
 mod partition;
-mod positions;
-mod quota;
-mod redrive;
-mod repair;
-mod sink_leases;
 
-mod admission;
-mod append_clock;
-mod append_order;
-mod append_queue;
-mod append_rate;
-mod command;
-mod command_proposer;
-mod completion;
-mod disk_condition;
-mod entry;
-mod filler;
-mod forwarding;
-mod queued_append;
-mod writer;
+mod format;
 
-mod dedup;
+mod append;
+
 mod machine;
 mod state;
 
-mod index_keys;
-mod reader;
+mod read;
+
+mod budgets;
+mod repair;
 mod retention_policy;
+mod sink_leases;
 
 /// Leadership of a partition on this node, and the members of its group.
 pub use fanfare_raft::{GroupMembership, LeaderLease, LeadershipError, Member, Role};
 
 pub(crate) use self::error::CodecError;
 pub use self::{
-    append_order::AppendOrder,
-    append_rate::{AppendLimit, AppendLimits},
-    batch::{RecordBatch, RecordBatchBuilder, RecordHeader, StoredBatch, StoredEvent},
-    budgets::{Budgets, MemoryLimits},
-    completion::{Appended, PendingAppend},
-    cursor::{
-        Advance, Attach, AttachedFilter, Attachment, Counters, CursorAdvance, CursorRecord, DeliveryState,
-        OutageReason, Outcome, ParkedKey, Reason, RecordChange, SinkOutage, SubscriptionCounters,
+    append::{
+        completion::{Appended, PendingAppend},
+        disk_condition::{DiskCondition, disk_reserve_bytes},
+        order::AppendOrder,
+        quota::Quota,
+        rate::{AppendLimit, AppendLimits},
     },
-    disk_condition::{DiskCondition, disk_reserve_bytes},
+    budgets::{Budgets, MemoryLimits},
     error::{AppendError, CommandError, OpenError, ReadError, Refusal},
-    index_keys::{LabelIndex, RecordLabels},
+    format::{
+        batch::{RecordBatch, RecordBatchBuilder, RecordHeader, StoredBatch, StoredEvent},
+        index_keys::{LabelIndex, RecordLabels},
+    },
     partition::{
         Partition, PartitionOptions,
         open::{PartitionReplica, log_name},
     },
-    positions::Positions,
-    quota::Quota,
-    reader::{AccountFilter, BackwardChunk, BackwardRead, ReadChunk},
-    redrive::{Redrive, RedriveKind, RedriveProgress, RedriveState, StartRedrive, Withdrawals},
+    read::{
+        positions::Positions,
+        reader::{AccountFilter, BackwardChunk, BackwardRead, ReadChunk},
+    },
     repair::{DamageReport, DamagedRange, accept_loss, survey_damage},
     sink_leases::{LeaseMethod, LeaseRequest, SinkLease, SinkLeases},
+    state::{
+        cursor::{
+            Advance, Attach, AttachedFilter, Attachment, Counters, CursorAdvance, CursorRecord,
+            DeliveryState, OutageReason, Outcome, ParkedKey, Reason, RecordChange, SinkOutage,
+            SubscriptionCounters,
+        },
+        redrive::{Redrive, RedriveKind, RedriveProgress, RedriveState, StartRedrive, Withdrawals},
+    },
 };

@@ -16,11 +16,15 @@ use tokio::sync::watch;
 
 use crate::{
     CodecError, Positions,
+    append::{
+        dedup::{DedupLimits, DedupWindow, HashSeed, LONG_PAUSES_MAX, OffsetGap, long_pause_ms},
+        quota::Usage,
+    },
     budgets::BudgetShare,
-    dedup::{DedupLimits, DedupWindow, HashSeed, LONG_PAUSES_MAX, OffsetGap, long_pause_ms},
-    entry::{self, Entry, EntryTable},
-    filler,
-    quota::Usage,
+    format::{
+        entry::{self, Entry, EntryTable},
+        filler,
+    },
     state::{ApplyError, PartitionState, Reply, check_offsets},
 };
 

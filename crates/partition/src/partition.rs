@@ -19,14 +19,14 @@ use crate::{
     Advance, AppendError, AppendOrder, Attach, Attachment, BackwardChunk, BackwardRead, CommandError,
     Counters, CursorRecord, DeliveryState, LabelIndex, PendingAppend, Positions, Quota, ReadChunk, ReadError,
     Reason, RecordBatch, Refusal, SinkLeases, StoredEvent, SubscriptionCounters,
-    append_queue::AppendQueue,
-    command::{Command, Start},
-    command_proposer::CommandProposer,
+    append::{command_proposer::CommandProposer, queue::AppendQueue, quota::GrowthCredit},
     machine::Machine,
-    quota::GrowthCredit,
-    reader::{AccountFilter, Reader},
+    read::reader::{AccountFilter, Reader},
     retention_policy::{KeptEvents, RetentionPolicy},
-    state::Reply,
+    state::{
+        Reply,
+        command::{Command, Start},
+    },
 };
 
 /// Longest wait of a shutdown for the entries in flight.

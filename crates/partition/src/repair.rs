@@ -1,6 +1,6 @@
 //! Repair of a damaged partition: a report of the damage, and its acceptance by the operator.
 //!
-//! In the place of a lost entry stands a filler ([`crate::filler`]); the damaged files are kept in the quarantine.
+//! In the place of a lost entry stands a filler ([`crate::format::filler`]); the damaged files are kept in the quarantine.
 
 use std::{ops::Range, path::PathBuf};
 
@@ -8,7 +8,7 @@ use fanfare_log::Store;
 use fanfare_model::{Offset, PartitionId};
 use fanfare_raft::{GroupDamage, GroupId, Repair, RepairError};
 
-use crate::{filler, state::PartitionState};
+use crate::{format::filler, state::PartitionState};
 
 /// The damage of a partition, and the events that stay readable.
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{forwarding::message, machine::Machine};
+use crate::{append::forwarding::message, machine::Machine};
 
 /// Requests that wait to be read. Further ones are dropped, and their senders repeat them.
 const WAITING_MAX: usize = 1024;

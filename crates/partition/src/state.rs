@@ -8,14 +8,22 @@
 //! - for every subscription `matched = delivered + dead-lettered + expired + cancelled + pending`.
 //!
 //! A broken invariant is an error that names the entry, never a panic of the state.
+//!
+//! A [`command`] changes the accumulated state. [`cursor`] and [`redrive`] define the types that commands carry, the
+//! ledgers apply them, and [`checkpoint`] persists the result.
 
-mod checkpoint;
+pub(crate) mod command;
+pub(crate) mod cursor;
+pub(crate) mod redrive;
+
 mod content;
 mod cursor_ledger;
 mod detached;
-pub(crate) mod redrives;
+pub(crate) mod redrive_ledger;
 mod subscription_ledger;
 pub(crate) mod usage;
+
+mod checkpoint;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -28,19 +36,21 @@ use fanfare_model::{AccountId, Offset, Stream, SubscriptionId, Timestamp};
 use fanfare_raft::{Anchor, ApplyMode};
 
 use self::{
+    command::{Command, Start},
     content::FrameContent,
     detached::{DetachedSubscription, DetachedSubscriptions},
-    redrives::Redrives,
+    redrive_ledger::Redrives,
     subscription_ledger::{FILTER_BYTES_MAX, SubscriptionLedger},
     usage::RetainedBytes,
 };
 use crate::{
     Advance, AttachedFilter, Attachment, CodecError, Counters, CursorRecord, DeliveryState, Positions,
     Reason, Redrive, Refusal, SubscriptionCounters,
-    command::{Command, Start},
-    entry::{self, Entry},
-    filler,
-    quota::Usage,
+    append::quota::Usage,
+    format::{
+        entry::{self, Entry},
+        filler,
+    },
 };
 
 /// Newest entries whose index is kept in memory for readers at the tail.

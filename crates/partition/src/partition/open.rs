@@ -14,21 +14,23 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{Backing, OpenPartition, Partition, PartitionOptions, UnavailablePartition};
 use crate::{
     Budgets, OpenError, Positions, SinkLeases,
-    admission::Admission,
-    append_clock::AppendClock,
-    append_queue::AppendQueue,
-    append_rate::AppendRateLimiter,
-    command_proposer::CommandProposer,
-    dedup::HashSeed,
-    disk_condition::disk_reserve_bytes,
+    append::{
+        admission::Admission,
+        clock::AppendClock,
+        command_proposer::CommandProposer,
+        dedup::HashSeed,
+        disk_condition::disk_reserve_bytes,
+        forwarding::{self, ForwardingParts},
+        queue::AppendQueue,
+        quota::{GrowthCredit, Quotas},
+        rate::AppendRateLimiter,
+        writer::{Writer, WriterParts},
+    },
     error::offsets_lost,
-    forwarding::{self, ForwardingParts},
-    index_keys,
+    format::index_keys,
     machine::{Machine, MachineParts},
-    quota::{GrowthCredit, Quotas},
-    reader::{Reader, ReaderParts},
+    read::reader::{Reader, ReaderParts},
     retention_policy::RetentionPolicy,
-    writer::{Writer, WriterParts},
 };
 
 /// Batches that may queue for the writer; their bytes are bounded by the admission.

@@ -6,8 +6,11 @@ use fanfare_raft::Role;
 use super::{Partition, unreachable_reply};
 use crate::{
     CommandError, Redrive, RedriveProgress, StartRedrive, Withdrawals,
-    command::{Command, RedriveCommand},
-    state::{Reply, redrives::Redrives},
+    state::{
+        Reply,
+        command::{Command, RedriveCommand},
+        redrive_ledger::Redrives,
+    },
 };
 
 impl Partition {

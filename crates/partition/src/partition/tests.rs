@@ -25,7 +25,7 @@ use tokio_util::task::TaskTracker;
 use super::*;
 use crate::{
     AppendError, Appended, Budgets, MemoryLimits, PartitionReplica, RecordBatch, StoredEvent,
-    batch::tests::batch,
+    format::batch::tests::batch,
 };
 
 /// Longer than anything here takes on a busy machine; a test that waits this long has failed.

@@ -7,12 +7,12 @@
 //!            matched_to?, counters, record?
 //! count u32, per detached, ascending by account and time: account 16, subscription 16, epoch u64, time u64, counters
 //! retained bytes as in [`super::usage`]
-//! count u32, per redrive, ascending: start as in [`crate::command`], state u8, created u64, updated u64, position u64,
+//! count u32, per redrive, ascending: start as in [`crate::state::command`], state u8, created u64, updated u64, position u64,
 //!            end u64, withdrawn u64, stayed u64, failure text
 //! count u32, per range of withdrawn dead letters, ascending: start u64, end u64
 //! count u32, per subscription, ascending: subscription 16, redriven u64, purged u64
 //! ```
-//! Counters and records are encoded as in [`crate::command`]. State derived from the log is not part of it, except the
+//! Counters and records are encoded as in [`crate::state::command`]. State derived from the log is not part of it, except the
 //! last time, which may stem from an entry that is no longer kept.
 
 use fanfare_codec::{Malformed, Reader, Writer};
@@ -21,11 +21,11 @@ use fanfare_raft::Anchor;
 
 use super::{
     PartitionState, SubscriptionLedger, cursor_ledger::CursorLedger, detached::DetachedSubscriptions,
-    redrives::Redrives, usage::RetainedBytes,
+    redrive_ledger::Redrives, usage::RetainedBytes,
 };
 use crate::{
     AttachedFilter, Attachment, CodecError,
-    command::{
+    state::command::{
         decode_counters, decode_position, decode_record, encode_counters, encode_position, encode_record,
     },
 };

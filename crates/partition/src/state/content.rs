@@ -4,8 +4,8 @@ use fanfare_log::{Frame, FrameHeader};
 
 use super::ApplyError;
 use crate::{
-    command::{self, Command},
-    entry, filler,
+    format::{entry, filler},
+    state::command::{self, Command},
 };
 
 pub(super) enum FrameContent {

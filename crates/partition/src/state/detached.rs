@@ -7,7 +7,7 @@ use fanfare_model::{AccountId, SubscriptionId, Timestamp};
 
 use crate::{
     CodecError, Counters, Refusal, SubscriptionCounters,
-    command::{decode_counters, encode_counters},
+    state::command::{decode_counters, encode_counters},
 };
 
 /// Age from which counters are forgotten: a day more than they are shown, so that no partition forgets them earlier than

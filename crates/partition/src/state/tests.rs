@@ -11,8 +11,9 @@ use fanfare_model::{AccountId, KeyHash};
 
 use super::*;
 use crate::{
-    CursorAdvance, Outcome, ParkedKey, RecordBatch, RecordChange, batch::tests::batch, command,
-    entry::EntryBuilder,
+    CursorAdvance, Outcome, ParkedKey, RecordBatch, RecordChange,
+    format::{batch::tests::batch, entry::EntryBuilder},
+    state::command,
 };
 
 const TERM: u64 = 4;

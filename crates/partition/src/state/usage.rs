@@ -11,8 +11,8 @@ use fanfare_model::{AccountId, Offset, Stream};
 
 use crate::{
     CodecError,
-    entry::{Entry, RECORD_BYTES},
-    quota::{AccountBytes, Usage},
+    append::quota::{AccountBytes, Usage},
+    format::entry::{Entry, RECORD_BYTES},
 };
 
 /// A bucket takes no further entry when it holds this much. The events of a partition take many GiB, of many accounts.

@@ -4,7 +4,7 @@ use fanfare_log::Payload;
 use fanfare_raft::{Proposal, ProposeError};
 
 use super::*;
-use crate::{AccountFilter, command, entry};
+use crate::{AccountFilter, format::entry, state::command};
 
 /// A partition of the node beside the tested one.
 const OTHER: PartitionId = PartitionId { index: 4, ..ID };

@@ -9,11 +9,12 @@ use tokio::{sync::watch, time::timeout};
 
 use crate::{
     CommandError,
-    append_clock::AppendClock,
-    command::{self, Command},
-    forwarding::message,
+    append::{clock::AppendClock, forwarding::message},
     machine::Machine,
-    state::Reply,
+    state::{
+        Reply,
+        command::{self, Command},
+    },
 };
 
 /// Longest wait for a leader on another node.

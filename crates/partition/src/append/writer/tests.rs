@@ -17,10 +17,10 @@ use tokio::time::timeout;
 use super::*;
 use crate::{
     AppendLimit, AppendLimits, AppendOrder, Appended, Budgets, MemoryLimits, PendingAppend, Quota,
-    batch::tests::batch,
     budgets::BudgetShare,
+    format::batch::tests::batch,
     machine::MachineParts,
-    reader::{AccountFilter, Reader, ReaderParts},
+    read::reader::{AccountFilter, Reader, ReaderParts},
 };
 
 /// Longer than anything here takes on a busy machine; a test that waits this long has failed.

@@ -3,7 +3,7 @@
 use fanfare_model::{Offset, PartitionId};
 use tokio::sync::oneshot;
 
-use crate::{AppendError, append_order::OrderToken};
+use crate::{AppendError, append::order::OrderToken};
 
 /// The committed result of an append. Indexes are those of the batch's events.
 #[derive(Clone, Debug, PartialEq, Eq)]

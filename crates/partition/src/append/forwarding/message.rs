@@ -21,8 +21,8 @@ use fanfare_raft::LeadershipError;
 
 use crate::{
     AppendError, Appended, CodecError, CommandError, LeaseMethod, RecordBatch, Refusal, SinkLease,
-    command::Command,
-    entry::{BuiltEntry, Entry, EntryBuilder},
+    format::entry::{BuiltEntry, Entry, EntryBuilder},
+    state::command::Command,
 };
 
 const VERSION: u8 = 1;
@@ -284,7 +284,7 @@ fn reader<'a>(body: &'a [u8], what: &'static str) -> Result<Reader<'a>, CodecErr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::batch::tests::batch;
+    use crate::format::batch::tests::batch;
 
     const PARTITION: PartitionId = PartitionId { stream: fanfare_model::Stream::Events, index: 3 };
 

@@ -7,7 +7,7 @@ use super::{
     FramesError, READ_BYTES_MIN, ReadView, Reader,
     read_cache::{FrameRange, Lookup},
 };
-use crate::index_keys;
+use crate::format::index_keys;
 
 /// An account with a section in at most one of this many entries is read alone: other readers mostly need other
 /// entries.

@@ -2,7 +2,10 @@
 
 use fanfare_model::Offset;
 
-use crate::{AppendError, Appended, admission::AdmissionPermit, completion::AppendCompletion};
+use crate::{
+    AppendError, Appended,
+    append::{admission::AdmissionPermit, completion::AppendCompletion},
+};
 
 /// The answer to one append if its entry and those before it are applied.
 pub(super) struct PlannedAck {

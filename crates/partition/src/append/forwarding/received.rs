@@ -9,7 +9,8 @@ use tokio_util::task::TaskTracker;
 use super::message::{self, AppendPlace, ForwardedMessage};
 use crate::{
     AppendError, AppendOrder, CommandError, LeaseRequest, PendingAppend, RecordBatch,
-    append_queue::AppendQueue, command::Command, command_proposer::CommandProposer,
+    append::{command_proposer::CommandProposer, queue::AppendQueue},
+    state::command::Command,
 };
 
 /// Orders that are remembered. One that is forgotten while its appends are under way begins anew.

@@ -31,14 +31,16 @@ use tokio_util::{
 use self::planned_ack::PlannedAck;
 use crate::{
     AppendError, RecordBatch, RecordHeader,
-    admission::Admission,
-    append_clock::AppendClock,
-    dedup::{CommittedEvent, HashSeed, InflightIds},
-    disk_condition::{DiskCondition, LeaderDisk},
-    entry::{self, BuiltEntry, EntryBuilder},
+    append::{
+        admission::Admission,
+        clock::AppendClock,
+        dedup::{CommittedEvent, HashSeed, InflightIds},
+        disk_condition::{DiskCondition, LeaderDisk},
+        queued::{Request, WaitingAppend, refuse, role_error},
+        quota::{AccountBytes, Quotas},
+    },
+    format::entry::{self, BuiltEntry, EntryBuilder},
     machine::Machine,
-    queued_append::{Request, WaitingAppend, refuse, role_error},
-    quota::{AccountBytes, Quotas},
     state::{Reply, usage},
 };
 

@@ -7,8 +7,10 @@ use tokio_util::sync::CancellationToken;
 use super::{FramesError, ReadView};
 use crate::{
     CodecError, StoredEvent,
-    entry::{self, Entry},
-    index_keys,
+    format::{
+        entry::{self, Entry},
+        index_keys,
+    },
     machine::first_index,
 };
 

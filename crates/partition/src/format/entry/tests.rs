@@ -1,7 +1,7 @@
 use fanfare_log::{FrameHeader, Position};
 
 use super::*;
-use crate::batch::tests::batch;
+use crate::format::batch::tests::batch;
 
 fn build(batches: &[RecordBatch]) -> BuiltEntry {
     let mut entry = EntryBuilder::default();

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::{batch::tests::batch, filler};
+use crate::format::{batch::tests::batch, filler};
 
 const LIMITS: DedupLimits = DedupLimits { window_ms: 100, bytes_max: 1 << 20 };
 

@@ -12,7 +12,7 @@ use fanfare_model::{AccountId, Offset, RedriveId, SubscriptionId, Timestamp};
 use super::Reply;
 use crate::{
     CodecError, Redrive, RedriveKind, RedriveProgress, RedriveState, Refusal, StartRedrive, Withdrawals,
-    command::{RedriveCommand, decode_start, encode_start},
+    state::command::{RedriveCommand, decode_start, encode_start},
 };
 
 /// Redrives that are kept, running or ended. Those that ended first are forgotten first.

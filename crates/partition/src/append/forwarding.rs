@@ -18,7 +18,8 @@ use self::{
     received::ForwardedRequests,
 };
 use crate::{
-    LeaseRequest, append_queue::AppendQueue, command_proposer::CommandProposer, queued_append::WaitingAppend,
+    LeaseRequest,
+    append::{command_proposer::CommandProposer, queue::AppendQueue, queued::WaitingAppend},
 };
 
 /// The parts that forwarding has for itself.

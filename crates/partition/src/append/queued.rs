@@ -6,7 +6,10 @@ use fanfare_model::PartitionId;
 use fanfare_raft::Role;
 use tokio::time::Instant;
 
-use crate::{AppendError, RecordBatch, admission::AdmissionPermit, completion::AppendCompletion};
+use crate::{
+    AppendError, RecordBatch,
+    append::{admission::AdmissionPermit, completion::AppendCompletion},
+};
 
 /// Longest wait of an append for a leader.
 const ELECTION_WAIT_MAX: Duration = Duration::from_secs(2);

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     StoredBatch,
-    entry::{self, Entry},
+    format::entry::{self, Entry},
 };
 
 /// The words by which records of a stream are found, in place of their identities. Pure.
@@ -84,7 +84,7 @@ mod tests {
     use fanfare_model::Offset;
 
     use super::*;
-    use crate::{batch::tests::batch, entry::EntryBuilder};
+    use crate::format::{batch::tests::batch, entry::EntryBuilder};
 
     fn frame(kind: u8, count: u32, payload: Payload) -> Frame {
         let payload_bytes = u32::try_from(payload.len()).unwrap();

@@ -10,12 +10,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     AppendError, AppendOrder, PendingAppend, RecordBatch,
-    admission::{Admission, AdmissionPermit},
-    append_order::{AppendPath, OrderToken},
-    append_rate::AppendRateLimiter,
-    entry::EntryBuilder,
+    append::{
+        admission::{Admission, AdmissionPermit},
+        order::{AppendPath, OrderToken},
+        queued::{Request, WaitingAppend, role_error},
+        rate::AppendRateLimiter,
+    },
+    format::entry::EntryBuilder,
     machine::{Machine, unapplied_offsets},
-    queued_append::{Request, WaitingAppend, role_error},
 };
 
 /// Takes the appends of this node's producers, and of those whose replicas forward here. Cheap to clone.

@@ -19,8 +19,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::message::{self, AppendPlace};
 use crate::{
     AppendError, Appended,
+    append::queued::{Request, WaitingAppend},
     machine::Machine,
-    queued_append::{Request, WaitingAppend},
 };
 
 /// Appends that a leader has not answered.

@@ -27,8 +27,10 @@ use self::{
 use crate::{
     CodecError, Positions, ReadError, StoredBatch, StoredEvent,
     budgets::BudgetShare,
-    entry::{self, Entry},
-    filler,
+    format::{
+        entry::{self, Entry},
+        filler,
+    },
     machine::{Machine, first_index, unapplied_offsets},
 };
 
@@ -467,7 +469,10 @@ impl ChunkBuilder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{batch::tests::batch, command, entry::EntryBuilder};
+    use crate::{
+        format::{batch::tests::batch, entry::EntryBuilder},
+        state::command,
+    };
 
     #[test]
     fn command_after_entries_of_other_accounts_that_the_index_skipped_is_no_damage() {

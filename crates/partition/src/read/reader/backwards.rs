@@ -4,7 +4,11 @@ use fanfare_log::Log;
 use fanfare_model::{AccountId, KeyHash, Offset};
 
 use super::{FramesError, ReadView, Reader};
-use crate::{ReadError, StoredEvent, entry, index_keys, machine::first_index};
+use crate::{
+    ReadError, StoredEvent,
+    format::{entry, index_keys},
+    machine::first_index,
+};
 
 /// Payload after which a read ends.
 const READ_BYTES: u64 = 512 << 10;
