@@ -52,7 +52,7 @@ pub struct ApiKey {
     pub description: String,
     pub role: Role,
     /// See [`keyed_hash`].
-    #[serde(with = "crate::hex::array")]
+    #[serde(with = "crate::hex_array")]
     pub secret_hash: [u8; 32],
     pub created: Timestamp,
     /// From then on the key is refused. A rotation brings it forward to the end of the overlap.

@@ -72,7 +72,7 @@ pub struct OwnLimits {
 pub struct Broker {
     pub id: BrokerId,
     /// Drawn when the broker's data directory was made. Zeros of a broker that is expected in another's place.
-    #[serde(with = "crate::hex::array")]
+    #[serde(with = "crate::hex_array")]
     pub incarnation: [u8; 16],
     /// Address for its peers; empty of a broker without peers.
     pub address: String,

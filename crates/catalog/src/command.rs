@@ -167,7 +167,7 @@ pub(crate) enum Change {
     /// The broker that is expected under this number has come.
     JoinBroker {
         broker: BrokerId,
-        #[serde(with = "crate::hex::array")]
+        #[serde(with = "crate::hex_array")]
         incarnation: [u8; 16],
     },
     AssignReplicas {
@@ -267,7 +267,7 @@ pub(crate) struct NewAccount {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewBroker {
-    #[serde(with = "crate::hex::array")]
+    #[serde(with = "crate::hex_array")]
     pub(crate) incarnation: [u8; 16],
     pub(crate) address: String,
     /// The number of one of the first members; none of a broker that joins later.
@@ -279,7 +279,7 @@ pub(crate) struct NewBroker {
 pub(crate) struct KeyRecord {
     pub(crate) id: KeyId,
     pub(crate) description: String,
-    #[serde(with = "crate::hex::array")]
+    #[serde(with = "crate::hex_array")]
     pub(crate) secret_hash: [u8; 32],
     pub(crate) role: Role,
     pub(crate) expires: Option<Timestamp>,

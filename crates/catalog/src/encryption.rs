@@ -12,8 +12,6 @@ use hmac::{Hmac, KeyInit, Mac};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use sha2::{Digest, Sha256};
 
-use crate::hex;
-
 const VERSION: u8 = 1;
 const KEY_BYTES: usize = 32;
 const ID_BYTES: usize = 4;
@@ -94,7 +92,7 @@ impl EncryptionKeys {
         let (header, encrypted) = stored.split_at_checked(HEADER_BYTES).ok_or(DecryptionError::Damaged)?;
         let (id, nonce) = header[1..].split_at(ID_BYTES);
         let key = self.keys.iter().find(|key| key.id == id);
-        let key = key.ok_or_else(|| DecryptionError::UnknownKey { id: hex::text(id) })?;
+        let key = key.ok_or_else(|| DecryptionError::UnknownKey { id: hex::encode(id) })?;
         key.decrypt(nonce, encrypted).map(Cow::Owned).ok_or(DecryptionError::Damaged)
     }
 
@@ -113,7 +111,7 @@ impl EncryptionKeys {
 
 impl fmt::Debug for EncryptionKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.keys.iter().map(|key| hex::text(&key.id))).finish()
+        f.debug_list().entries(self.keys.iter().map(|key| hex::encode(key.id))).finish()
     }
 }
 

@@ -4,10 +4,10 @@
 //! hash of the secret: with 256 random bits no slow hash is needed.
 
 use fanfare_environment::Random;
-use fanfare_model::{AccountId, KeyId, Secret, Timestamp};
+use fanfare_model::{AccountId, KeyId, Secret, Timestamp, parse_lower_hex};
 use sha2::{Digest, Sha256};
 
-use crate::{Role, View, api_key::keyed_hash, command::KeyRecord, hex};
+use crate::{Role, View, api_key::keyed_hash, command::KeyRecord};
 
 const PREFIX: &str = "fanfare_sk_";
 
@@ -54,7 +54,7 @@ impl NewKey {
     pub fn generate(random: &dyn Random, role: Role) -> Self {
         let id = KeyId::from_bytes(random_bytes(random));
         let secret = random_bytes(random);
-        let text = key_text(id, &hex::text(&secret));
+        let text = key_text(id, &hex::encode(secret));
         let (description, secret_hash) = (String::new(), hash(id, &secret));
         let text = Secret::new(text);
         Self { id, text, role, description, expires: None, signs_webhooks: false, secret_hash }
@@ -71,13 +71,13 @@ impl NewKey {
 /// The text of the key `id`, whose secret is `secret` in hex digits.
 #[must_use]
 pub fn key_text(id: KeyId, secret: &str) -> String {
-    format!("{PREFIX}{}_{secret}", hex::text(id.as_bytes()))
+    format!("{PREFIX}{}_{secret}", hex::encode(id.as_bytes()))
 }
 
 /// The tenant of `text`, if that is a key which is live at `now`. Takes the same time for every wrong secret.
 pub(crate) fn authenticate(view: &View, text: &str, now: Timestamp) -> Option<Tenant> {
     let (id, secret) = text.strip_prefix(PREFIX)?.split_once('_')?;
-    let (id, secret) = (KeyId::from_bytes(hex::parse(id)?), hex::parse(secret)?);
+    let (id, secret) = (KeyId::from_bytes(parse_lower_hex(id)?), parse_lower_hex(secret)?);
     let key = view.key(id)?;
     let is_key = same(&key.secret_hash, &hash(id, &secret)) && key.is_live(now);
     is_key.then_some(Tenant { account: key.account, key: id, role: key.role })

@@ -25,7 +25,7 @@ mod change_proposer;
 mod command;
 mod encryption;
 mod error;
-mod hex;
+mod hex_array;
 mod machine;
 mod members;
 mod names;

@@ -20,7 +20,7 @@ pub struct RequestId {
     /// Chosen by the caller: 1 to 64 visible ASCII characters.
     pub id: String,
     /// Hash of the method and its arguments: equal in a repeat.
-    #[serde(with = "crate::hex::array")]
+    #[serde(with = "crate::hex_array")]
     pub arguments: [u8; 32],
 }
 
@@ -41,7 +41,7 @@ impl RequestId {
 #[serde(deny_unknown_fields)]
 pub struct RequestRecord {
     pub id: String,
-    #[serde(with = "crate::hex::array")]
+    #[serde(with = "crate::hex_array")]
     pub arguments: [u8; 32],
     pub time: Timestamp,
     /// Place of its command in the catalog's log.

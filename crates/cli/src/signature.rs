@@ -1,7 +1,5 @@
 //! Standard Webhooks signatures (<https://www.standardwebhooks.com>): HMAC-SHA256 over id, time and body.
 
-use std::fmt::Write;
-
 use base64::{Engine, prelude::BASE64_STANDARD};
 use hmac::{Hmac, KeyInit, Mac};
 use rand::Rng;
@@ -50,11 +48,7 @@ pub(crate) fn message_id(source: &str, id: &str) -> String {
         hash.update((part.len() as u64).to_le_bytes());
         hash.update(part);
     }
-    let digits = hash.finalize()[..16].iter().fold(String::with_capacity(32), |mut digits, byte| {
-        write!(digits, "{byte:02x}").expect("writing to a string cannot fail");
-        digits
-    });
-    format!("evt_{digits}")
+    format!("evt_{}", hex::encode(&hash.finalize()[..16]))
 }
 
 #[cfg(test)]

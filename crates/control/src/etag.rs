@@ -1,8 +1,6 @@
 //! Etags: a hash of a resource as it stands, so that a caller changes only what it read. Opaque: an etag tells neither
 //! secrets nor how much else changes.
 
-use std::fmt::Write;
-
 use fanfare_catalog::{ApiKey, EventType, ObjectKind, Schema};
 use fanfare_model::{Sink, Subscription};
 use sha2::{Digest, Sha256};
@@ -25,12 +23,7 @@ pub trait Resource {
 
     /// Changes with every update.
     fn etag(&self) -> String {
-        let hash = Sha256::digest(self.content());
-        let mut etag = String::with_capacity(2 * HASH_BYTES);
-        for byte in &hash[..HASH_BYTES] {
-            write!(etag, "{byte:02x}").expect("writing to a string cannot fail");
-        }
-        etag
+        hex::encode(&Sha256::digest(self.content())[..HASH_BYTES])
     }
 }
 

@@ -20,7 +20,7 @@ pub use hash::{EventIdHash, KeyHash, body_checksum};
 pub use partition::{PartitionId, Stream};
 pub use position::{Offset, Timestamp};
 pub use schema::Compatibility;
-pub use sid::{AccountId, KeyId, RedriveId, SidError, SinkId, SubscriptionId};
+pub use sid::{AccountId, KeyId, RedriveId, SidError, SinkId, SubscriptionId, parse_lower_hex};
 pub use sink::{
     ClientCertificate, DeliveryProfile, DeliverySettings, KinesisConfig, NextAuthToken, PreviousSecret,
     Secret, Sink, SinkConfig, TwilioSegmentConfig, WebhookConfig, WebhookMethod,

@@ -52,7 +52,7 @@ macro_rules! sid {
             type Err = SidError;
 
             fn from_str(text: &str) -> Result<Self, SidError> {
-                parse_hex($prefix, text).map(Self).ok_or_else(|| SidError {
+                text.strip_prefix($prefix).and_then(parse_lower_hex).map(Self).ok_or_else(|| SidError {
                     kind: $kind,
                     prefix: $prefix,
                     text: text.chars().take(64).collect(),
@@ -113,24 +113,12 @@ impl AccountId {
     }
 }
 
-fn parse_hex(prefix: &str, text: &str) -> Option<[u8; 16]> {
-    let digits = text.strip_prefix(prefix)?.as_bytes();
-    if digits.len() != 32 {
-        return None;
-    }
-    let mut bytes = [0; 16];
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-        *byte = hex_digit(pair[0])? << 4 | hex_digit(pair[1])?;
-    }
-    Some(bytes)
-}
-
-fn hex_digit(digit: u8) -> Option<u8> {
-    match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        _ => None,
-    }
+/// Decodes exactly `2 * N` lowercase hex digits. Uppercase is rejected, so that an id or key has only one spelling.
+#[must_use]
+pub fn parse_lower_hex<const N: usize>(digits: &str) -> Option<[u8; N]> {
+    let mut bytes = [0; N];
+    hex::decode_to_slice(digits, &mut bytes).ok()?;
+    (!digits.bytes().any(|digit| digit.is_ascii_uppercase())).then_some(bytes)
 }
 
 #[cfg(test)]

@@ -69,7 +69,7 @@ fn only_the_exact_key_authenticates() {
         format!("fanfare_sk_{id}{secret}"),
         format!("fanfare_sk_{id}_{foreign}"),
         format!("fanfare_sk_{}_{secret}", "0".repeat(32)),
-        format!("fanfare_sk_{id}_{}", hex::text(&key.secret_hash)),
+        format!("fanfare_sk_{id}_{}", hex::encode(key.secret_hash)),
         "ü".repeat(64),
     ];
     for at in 0..secret.len() {

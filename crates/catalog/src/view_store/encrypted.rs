@@ -34,5 +34,5 @@ impl<S: ViewStore> ViewStore for EncryptedView<S> {
 
 fn decrypt(keys: &EncryptionKeys, key: &[u8], stored: &[u8]) -> Result<Vec<u8>, ViewStoreError> {
     let decrypted = keys.decrypt(stored).map(std::borrow::Cow::into_owned);
-    decrypted.map_err(|source| ViewStoreError::Encrypted { key: crate::hex::text(key), source })
+    decrypted.map_err(|source| ViewStoreError::Encrypted { key: hex::encode(key), source })
 }

@@ -12,7 +12,7 @@ use super::{
     key::{self, CLUSTER, HEADER, Kind},
 };
 use crate::{
-    AccountView, ApiKey, AuditRecord, ClusterView, EventType, RequestRecord, Schema, View, differing, hex,
+    AccountView, ApiKey, AuditRecord, ClusterView, EventType, RequestRecord, Schema, View, differing,
     machine::Applied,
     state::{PositionRecord, State, StateHeader},
 };
@@ -39,15 +39,15 @@ struct Digest {
 #[derive(Serialize, Deserialize)]
 struct Header {
     v: u32,
-    #[serde(with = "hex::array")]
+    #[serde(with = "crate::hex_array")]
     cluster: [u8; 16],
     node: u64,
-    #[serde(with = "hex::array")]
+    #[serde(with = "crate::hex_array")]
     incarnation: [u8; 16],
     position: PositionRecord,
     state: StateHeader,
     records: u64,
-    #[serde(with = "hex::array")]
+    #[serde(with = "crate::hex_array")]
     digest: [u8; 16],
 }
 
@@ -217,7 +217,7 @@ fn record(object: &impl Serialize) -> Vec<u8> {
 
 fn parse<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, ViewStoreError> {
     serde_json::from_slice(value)
-        .map_err(|error| ViewStoreError::UnreadableRecord { key: hex::text(key), source: Arc::new(error) })
+        .map_err(|error| ViewStoreError::UnreadableRecord { key: hex::encode(key), source: Arc::new(error) })
 }
 
 fn read_object(
@@ -225,12 +225,12 @@ fn read_object(
     key: &[u8],
     value: &[u8],
 ) -> Result<(), ViewStoreError> {
-    let (id, kind) = key::decode(key).ok_or_else(|| ViewStoreError::UnknownKey { key: hex::text(key) })?;
+    let (id, kind) = key::decode(key).ok_or_else(|| ViewStoreError::UnknownKey { key: hex::encode(key) })?;
     if kind == Kind::Account {
         accounts.insert(id, AccountView::new(parse(key, value)?));
         return Ok(());
     }
-    let account = accounts.get_mut(&id).ok_or_else(|| ViewStoreError::NoAccount { key: hex::text(key) })?;
+    let account = accounts.get_mut(&id).ok_or_else(|| ViewStoreError::NoAccount { key: hex::encode(key) })?;
     match kind {
         Kind::Account => {}
         Kind::ApiKey => {

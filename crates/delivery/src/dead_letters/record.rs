@@ -176,7 +176,7 @@ mod tests {
             "687474705f737461747573203530333a2062757379",
             "6576656e74",
         ];
-        let hex: String = record().encode().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(record().encode());
         assert_eq!(hex, expected.concat());
         assert_eq!(record().key.id(), EventIdHash::of("DFd1d1d1d1d1d1d1d1d1d1d1d1d1d1d1d1", "7/3/258"));
     }

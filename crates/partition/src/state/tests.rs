@@ -489,7 +489,7 @@ fn checkpoint_equals_the_golden_file_and_damage_never_panics() {
     bench.trim(2).unwrap();
     bench.attach(2, 4, 4, Start::Earliest).unwrap();
     let bytes = bench.state.checkpoint();
-    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(&bytes);
     assert_eq!(hex, include_str!("checkpoint.hex").split_whitespace().collect::<String>());
     assert_eq!(PartitionState::restored(&bytes, Stream::Events).unwrap().checkpoint(), bytes);
     for end in 0..bytes.len() {

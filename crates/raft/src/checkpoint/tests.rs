@@ -39,7 +39,7 @@ fn a_stored_checkpoint_keeps_its_bytes() {
         "00000000",                                           // memberships
         "7374617465",                                         // the machine's
     );
-    let hex: String = checkpoint.encode().iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(checkpoint.encode());
     assert_eq!(hex, golden);
     assert_eq!(Checkpoint::decode(checkpoint.encode().into()), Ok(checkpoint));
 }

@@ -2,8 +2,6 @@
 //! (<https://github.com/standard-webhooks/standard-webhooks/blob/main/spec/standard-webhooks.md>) and Twilio's
 //! `X-Twilio-Signature`.
 
-use std::fmt::Write;
-
 use base64::{Engine, engine::general_purpose::STANDARD};
 use fanfare_environment::Random;
 use fanfare_model::{ACCOUNT_ATTRIBUTE, Event};
@@ -67,12 +65,8 @@ impl TwilioSigner {
 
     /// `url` with the hash of `body` appended to its query.
     pub(super) fn url_with_body_hash(url: &str, body: &[u8]) -> String {
-        let mut extended = String::with_capacity(url.len() + 80);
-        extended.push_str(url);
-        extended.push(if url.contains('?') { '&' } else { '?' });
-        extended.push_str("bodySHA256=");
-        push_hex(&mut extended, &Sha256::digest(body));
-        extended
+        let separator = if url.contains('?') { '&' } else { '?' };
+        format!("{url}{separator}bodySHA256={}", hex::encode(Sha256::digest(body)))
     }
 }
 
@@ -102,15 +96,7 @@ fn fingerprint(prefix: &str, identities: &[(&str, &str)]) -> String {
             hash.update(part);
         }
     }
-    let mut text = prefix.to_owned();
-    push_hex(&mut text, &hash.finalize()[..16]);
-    text
-}
-
-fn push_hex(text: &mut String, bytes: &[u8]) {
-    for byte in bytes {
-        write!(text, "{byte:02x}").expect("writing to a string cannot fail");
-    }
+    format!("{prefix}{}", hex::encode(&hash.finalize()[..16]))
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ fn texts(batches: &[StoredBatch]) -> Vec<(u64, u8, String)> {
 fn format_equals_the_golden_file() {
     let built = build(&[batch(1, &["a:1", "b"]), batch(2, &[""])]);
     let golden = include_str!("golden.hex").split_whitespace().collect::<String>();
-    let hex: String = flat(&built.payload).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(flat(&built.payload));
     assert_eq!(hex, golden);
 }
 

@@ -77,7 +77,7 @@ fn commands() -> Vec<(&'static str, Command)> {
 fn formats_equal_the_golden_file() {
     let mut golden = include_str!("golden.txt").lines();
     for (name, command) in commands() {
-        let hex: String = command.encode().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(command.encode());
         assert_eq!(Some(format!("{name}: {hex}").as_str()), golden.next());
         assert_eq!(Command::decode(&command.encode()), Ok(command));
     }
