@@ -101,3 +101,38 @@ pub enum ReadError {
     #[error("read {path}: {message}")]
     Io { path: String, message: String },
 }
+
+/// A failure to scan a segment: an I/O error, or an invalid frame at byte `at`.
+pub(crate) enum ScanError {
+    Io(io::Error),
+    Bad { at: u64, what: &'static str },
+}
+
+impl From<io::Error> for ScanError {
+    fn from(error: io::Error) -> Self {
+        Self::Io(error)
+    }
+}
+
+impl ScanError {
+    pub(crate) fn fatal(&self, path: &Path) -> Fatal {
+        match self {
+            Self::Io(error) => Fatal::new("read", path, error),
+            Self::Bad { at, what } => Fatal {
+                operation: "read",
+                path: path.display().to_string(),
+                message: format!("corrupt at byte {at}: {what}"),
+                disk_full: false,
+                files_exhausted: false,
+            },
+        }
+    }
+
+    pub(crate) fn read_error(self, path: &Path) -> ReadError {
+        let path = path.display().to_string();
+        match self {
+            Self::Io(error) => ReadError::Io { path, message: error.to_string() },
+            Self::Bad { at, what } => ReadError::Corrupt { path, at, what: what.to_owned() },
+        }
+    }
+}

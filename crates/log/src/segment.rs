@@ -22,11 +22,11 @@ use std::{path::PathBuf, sync::Arc};
 use fanfare_codec::{Malformed, Reader, Writer};
 
 use crate::{
+    error::ScanError,
     frame::{Link, Position},
     fs::File,
     segment::index::Extent,
     segment::number::SegmentNumber,
-    segment::scanner::ScanError,
 };
 
 /// The header has whole sectors of its own, so no write of frames can tear it.

@@ -25,21 +25,13 @@ use crate::{
     inbox::ForwardedRequest,
     lease::LeaderLease,
     machine::{Proposal, StateMachine, is_application},
-    member_change::GroupMembership,
+    member_change::{GroupMembership, Member},
     options::GroupOptions,
     peer::{ForwardedResponse, PeerError},
     proposal::PendingProposal,
     replica::Replica,
     role::Role,
 };
-
-/// A replica and where it lives.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
-    pub replica: ReplicaId,
-    pub node: u64,
-    pub address: String,
-}
 
 /// Requests of other replicas that wait for the owner of the group.
 const FORWARDED_MAX: usize = 4096;
@@ -278,11 +270,5 @@ impl<S: StateMachine> Group<S> {
             }
             wakes += 1;
         }
-    }
-}
-
-impl Member {
-    pub(crate) fn into_node(self) -> (u64, NodeAddress) {
-        (self.replica.0, NodeAddress { node: self.node, address: self.address })
     }
 }

@@ -61,14 +61,14 @@ pub use compaction::Compaction;
 pub use error::{MembershipError, OpenError, ProposeError};
 pub use failure::{GroupFailure, MachineError, RecoveryError};
 pub use format_version::FormatVersion;
-pub use group::{Group, Member};
+pub use group::Group;
 pub use hand_over::LeadershipError;
 pub use host::{Host, HostOptions, Timing};
 pub use id::{GroupId, ReplicaId};
 pub use inbox::{ForwardedRequest, Inbox};
 pub use lease::LeaderLease;
 pub use machine::{Anchor, ApplyMode, Proposal, StateMachine};
-pub use member_change::GroupMembership;
+pub use member_change::{GroupMembership, Member};
 pub use options::GroupOptions;
 pub use peer::{
     ForwardedResponse, Message, MessageKind, NoPeers, PeerConnection, PeerError, PeerTransport, TrafficClass,

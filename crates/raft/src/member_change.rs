@@ -15,9 +15,8 @@ use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver};
 use tokio::time::timeout;
 
 use crate::{
-    entry::{LogId, Membership, voters},
+    entry::{LogId, Membership, NodeAddress, voters},
     error::MembershipError,
-    group::Member,
     id::{Identity, ReplicaId},
     replica::Replica,
 };
@@ -27,6 +26,20 @@ const LAG_MAX: u64 = 64;
 
 /// Longest wait for the commit of one step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A replica and the node that hosts it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    pub replica: ReplicaId,
+    pub node: u64,
+    pub address: String,
+}
+
+impl Member {
+    pub(crate) fn into_node(self) -> (u64, NodeAddress) {
+        (self.replica.0, NodeAddress { node: self.node, address: self.address })
+    }
+}
 
 /// The members of a group, as one of them knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -19,13 +19,10 @@ use super::{
     open_files::OpenFiles,
 };
 use crate::{
+    error::ScanError,
     fs::{File, FileSystem},
     log::state::LogShared,
-    segment::{
-        SegmentHeader,
-        number::SegmentNumber,
-        scanner::{ScanError, Scanner},
-    },
+    segment::{SegmentHeader, number::SegmentNumber, scanner::Scanner},
     store::sealed_file::TEMPORARY_SUFFIX,
 };
 

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use super::{
     index::Entry,
     scan_position::{ProvenHeader, ScanPosition},
-    scanner::ScanError,
 };
 use crate::{
     codec::to_usize,
+    error::ScanError,
     frame::{FrameHeader, HEADER_BYTES, Link},
     fs::{File, PAGE_BYTES},
 };

@@ -13,13 +13,13 @@ use std::{
 use fanfare_environment::{Bug, planted};
 
 use crate::{
-    error::{Fatal, OpenError},
+    error::{Fatal, OpenError, ScanError},
     fs::{File, FileSystem},
     journal::LogFacts,
     segment::active::Continuation,
     segment::index::{Extent, INDEX_VERSION},
     segment::number::SegmentNumber,
-    segment::scanner::{ScanError, Scanner, scan_extent},
+    segment::scanner::{Scanner, scan_extent},
     segment::torn_tail::TornTail,
     segment::{HeaderError, Predecessor, SEGMENT_HEADER_BYTES, Segment, SegmentHeader, is_unwritten},
     store::sealed_file,

@@ -1,9 +1,9 @@
 //! Where a scan of a segment stands, and the proof that a frame continues the log there.
 
 use crate::{
+    error::ScanError,
     frame::{self, FrameHeader, HEADER_BYTES, Link, Parsed},
     segment::index::Entry,
-    segment::scanner::ScanError,
 };
 
 /// The frames from here up to `end_byte` are still to be scanned.

@@ -1,14 +1,14 @@
 //! Reads the frames of a segment in order and believes none that is not proven: chained header, place in the
 //! log, payload checksum.
 
-use std::{io, path::Path, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use fanfare_environment::{Bug, planted};
 
 use crate::{
     codec::to_usize,
-    error::{Fatal, ReadError},
+    error::ScanError,
     frame::{Frame, FrameHeader, HEADER_BYTES, Link, Payload},
     fs::File,
     segment::SegmentHeader,
@@ -17,17 +17,6 @@ use crate::{
 };
 
 const WINDOW_BYTES: usize = 256 * 1024;
-
-pub(crate) enum ScanError {
-    Io(io::Error),
-    Bad { at: u64, what: &'static str },
-}
-
-impl From<io::Error> for ScanError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
 
 pub(crate) struct Scanner {
     file: Arc<dyn File>,
@@ -143,27 +132,4 @@ pub(crate) fn truncated_extent(
     let before = extent.before_entry_of(index);
     let start = extent.entry_of_index(index);
     Scanner::new(file.clone(), start, extent.end_byte).extend(before, Some(index))
-}
-
-impl ScanError {
-    pub(crate) fn fatal(&self, path: &Path) -> Fatal {
-        match self {
-            Self::Io(error) => Fatal::new("read", path, error),
-            Self::Bad { at, what } => Fatal {
-                operation: "read",
-                path: path.display().to_string(),
-                message: format!("corrupt at byte {at}: {what}"),
-                disk_full: false,
-                files_exhausted: false,
-            },
-        }
-    }
-
-    pub(crate) fn read_error(self, path: &Path) -> ReadError {
-        let path = path.display().to_string();
-        match self {
-            Self::Io(error) => ReadError::Io { path, message: error.to_string() },
-            Self::Bad { at, what } => ReadError::Corrupt { path, at, what: what.to_owned() },
-        }
-    }
 }

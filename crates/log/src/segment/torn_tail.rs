@@ -6,10 +6,10 @@ use std::{path::PathBuf, sync::Arc};
 
 use crate::{
     codec::to_usize,
-    error::ReadError,
+    error::{ReadError, ScanError},
     frame,
     fs::File,
-    segment::{Segment, scanner::ScanError},
+    segment::Segment,
 };
 
 /// A torn tail is looked for in so many bytes behind the end. The first pages of the last round may be lost and later
