@@ -13,8 +13,7 @@ use fanfare_environment::Environment;
 use fanfare_log::RollPolicy;
 use fanfare_model::{BrokerId, Timestamp};
 use fanfare_raft::{
-    FormatVersion, Group, GroupId, GroupMembership, GroupOptions, Host, LeadershipError, Member, ReplicaId,
-    Role,
+    Group, GroupId, GroupMembership, GroupOptions, Host, LeadershipError, Member, ReplicaId, Role,
 };
 use tokio::{sync::watch, time};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -147,7 +146,6 @@ impl Catalog {
             ChangeProposer { group, views: views.clone(), applied: applied.clone(), keys, current_at };
         tasks.spawn(changes.clone().serve(requests, tasks.clone(), stop.clone()));
         tasks.spawn(members::follow_brokers(changes.group.clone(), views.clone(), stop.clone()));
-        tasks.spawn(follow_format_version(host.clone(), views.clone(), stop.clone()));
         let stored_index = watch::Sender::new(opened.stored_index());
         #[cfg(test)]
         let watched_index = stored_index.subscribe();
@@ -336,18 +334,6 @@ impl Catalog {
     async fn change(&self, change: Change) -> Result<Changed, ChangeError> {
         let command = Command::new(self.now(), change).under(self.conditions.clone()).by(self.actor);
         self.shared.changes.make(&command).await
-    }
-}
-
-/// Tells the node's groups the format version that each view names.
-async fn follow_format_version(host: Host, mut views: watch::Receiver<Arc<View>>, stop: CancellationToken) {
-    loop {
-        let version = views.borrow_and_update().cluster.format_version;
-        host.raise_format_version(FormatVersion(version));
-        tokio::select! {
-            () = stop.cancelled() => return,
-            changed = views.changed() => if changed.is_err() { return },
-        }
     }
 }
 

@@ -161,9 +161,7 @@ async fn propose_in(
     // A proposal that is refused here was not appended.
     let pending = group.propose(term, proposal).await.map_err(|_| ChangeError::Unavailable)?;
     pending.applied().await.map_err(|error| match error {
-        ProposeError::NotLeader { .. } | ProposeError::TermEnded | ProposeError::AboveFormat { .. } => {
-            ChangeError::Unavailable
-        }
+        ProposeError::NotLeader { .. } | ProposeError::TermEnded => ChangeError::Unavailable,
         ProposeError::Unknown | ProposeError::Stopped => ChangeError::Unknown,
     })
 }

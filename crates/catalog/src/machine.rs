@@ -13,7 +13,7 @@ use std::{
 };
 
 use fanfare_log::{Frame, Log, Position};
-use fanfare_raft::{Anchor, ApplyMode, FormatVersion, MachineError, Proposal, RecoveryError, StateMachine};
+use fanfare_raft::{Anchor, ApplyMode, MachineError, RecoveryError, StateMachine};
 use tokio::sync::watch;
 
 use crate::{
@@ -107,11 +107,6 @@ impl StateMachine for Machine {
     /// that understand it.
     fn apply(&mut self, frame: &Frame, _mode: ApplyMode) -> Result<Reply, MachineError> {
         self.apply_frame(frame)
-    }
-
-    /// Commands are checked against the cluster's format version before they are encrypted and proposed.
-    fn format_version(_proposal: &Proposal) -> FormatVersion {
-        FormatVersion::FIRST
     }
 
     fn publish(&self, position: Position) {

@@ -9,9 +9,7 @@ use std::ops::{ControlFlow, Range};
 use fanfare_environment::{Bug, planted};
 use fanfare_log::{Frame, FrameHeader, Log, Position, ReadError};
 use fanfare_model::{AccountId, Offset, Stream, Timestamp};
-use fanfare_raft::{
-    Anchor, ApplyMode, FormatVersion, Group, MachineError, Proposal, RecoveryError, StateMachine,
-};
+use fanfare_raft::{Anchor, ApplyMode, Group, MachineError, RecoveryError, StateMachine};
 use tokio::sync::watch;
 
 use crate::{
@@ -213,11 +211,6 @@ impl StateMachine for Machine {
 
     fn apply(&mut self, frame: &Frame, mode: ApplyMode) -> Result<Reply, MachineError> {
         self.apply_frame(frame, mode).map_err(|error| machine_error(&error))
-    }
-
-    /// Every kind of entry is of the first format: no later one exists.
-    fn format_version(_proposal: &Proposal) -> FormatVersion {
-        FormatVersion::FIRST
     }
 
     fn publish(&self, _applied: Position) {

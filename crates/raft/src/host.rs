@@ -15,7 +15,6 @@ use fanfare_log::Store;
 use tokio::time::Instant;
 
 use crate::{
-    format_version::{ClusterFormat, FormatVersion},
     inbox::Inbox,
     peer::{NoPeers, PeerTransport, Peers, Requests},
     throttle::LearnerThrottle,
@@ -58,7 +57,6 @@ struct Shared {
     peers: Arc<Peers>,
     environment: Environment,
     inbox: Inbox,
-    format: ClusterFormat,
     leader_changes: Arc<AtomicU64>,
     throttle: Option<Arc<LearnerThrottle>>,
 }
@@ -74,7 +72,6 @@ impl Host {
         let requests = Requests::new(&environment);
         let inbox = Inbox::new(requests.clone());
         let peers = Arc::new(Peers::new(transport, requests));
-        let format = ClusterFormat::default();
         let leader_changes = Arc::default();
         Self {
             shared: Arc::new(Shared {
@@ -84,7 +81,6 @@ impl Host {
                 peers,
                 environment,
                 inbox,
-                format,
                 leader_changes,
                 throttle: options.catch_up_bytes.map(|rate| Arc::new(LearnerThrottle::new(rate))),
             }),
@@ -97,18 +93,6 @@ impl Host {
         Self::new(HostOptions::default(), store, Arc::new(NoPeers), environment)
     }
 
-    /// Tells the groups which format version the cluster is at; until then the first. Nothing above it is proposed. A
-    /// lower version than an earlier one changes nothing.
-    pub fn raise_format_version(&self, version: FormatVersion) {
-        self.shared.format.raise(version);
-    }
-
-    /// The format version to encode at.
-    #[must_use]
-    pub fn format_version(&self) -> FormatVersion {
-        self.shared.format.current()
-    }
-
     /// Elections that the groups of this host have seen won since it was made, re-elections included.
     #[must_use]
     pub fn leader_changes(&self) -> u64 {
@@ -117,10 +101,6 @@ impl Host {
 
     pub(crate) fn leader_changes_counter(&self) -> &Arc<AtomicU64> {
         &self.shared.leader_changes
-    }
-
-    pub(crate) fn format(&self) -> &ClusterFormat {
-        &self.shared.format
     }
 
     /// The transport delivers here what peers send to any group of this host.

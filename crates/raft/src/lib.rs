@@ -17,7 +17,6 @@
 
 mod error;
 mod failure;
-mod format_version;
 mod group;
 mod hand_over;
 mod host;
@@ -60,7 +59,6 @@ pub const LOG_FILTER: &str = "openraft=error,openraft::raft::stream_append=off";
 pub use compaction::Compaction;
 pub use error::{MembershipError, OpenError, ProposeError};
 pub use failure::{GroupFailure, MachineError, RecoveryError};
-pub use format_version::FormatVersion;
 pub use group::Group;
 pub use hand_over::LeadershipError;
 pub use host::{Host, HostOptions, Timing};

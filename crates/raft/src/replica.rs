@@ -25,7 +25,6 @@ use crate::{
     entry::{Application, LeaderId, ProposalResponder, Types, voters},
     error::{MembershipError, OpenError, ProposeError},
     failure::FailureLatch,
-    format_version::{ClusterFormat, FormatVersion},
     host::Host,
     id::{GroupId, Identity},
     inbox::{Endpoint, EndpointParts, ForwardedQueue, Registration},
@@ -48,7 +47,6 @@ pub(crate) struct Replica {
     pub(crate) raft: openraft::Raft<Types, Adapter>,
     pub(crate) applier: Arc<Applier>,
     pub(crate) role: watch::Receiver<Role>,
-    format: ClusterFormat,
     pub(crate) lease: LeaderLease,
     pub(crate) calls: PeerCalls,
     pub(crate) permits: Arc<Semaphore>,
@@ -140,7 +138,6 @@ impl Replica {
             raft: raft.clone(),
             applier: applier.clone(),
             role: role.subscribe(),
-            format: host.format().clone(),
             lease: lease.clone(),
             calls,
             permits: Arc::new(Semaphore::new(PROPOSAL_PERMITS as usize)),
@@ -162,20 +159,6 @@ impl Replica {
             begun => begun.map_err(|e| failed(e.to_string()))?,
         }
         Ok(open)
-    }
-
-    /// An entry above the cluster's format would stop this group on every member that has not been upgraded.
-    pub(crate) fn check_format(&self, needed: FormatVersion) -> Result<(), ProposeError> {
-        let cluster = self.format.current();
-        if needed <= cluster {
-            return Ok(());
-        }
-        let Identity { group, replica } = self.identity;
-        tracing::error!(
-            %group, %replica, needed = needed.0, cluster = cluster.0,
-            "refused to propose an entry above the cluster's format version"
-        );
-        Err(ProposeError::AboveFormat { needed, cluster })
     }
 
     /// Waits for permits, then hands the proposal over.

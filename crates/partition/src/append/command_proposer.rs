@@ -96,9 +96,7 @@ impl CommandProposer {
 
 fn command_error(partition: PartitionId, error: &ProposeError) -> CommandError {
     match error {
-        ProposeError::NotLeader { .. } | ProposeError::TermEnded | ProposeError::AboveFormat { .. } => {
-            CommandError::NotLeader { partition }
-        }
+        ProposeError::NotLeader { .. } | ProposeError::TermEnded => CommandError::NotLeader { partition },
         ProposeError::Unknown => CommandError::Unknown,
         ProposeError::Stopped => CommandError::Stopped { partition },
     }
