@@ -123,8 +123,10 @@ impl Topology {
     /// nothing within one life.
     pub(crate) fn log_filter(self) -> &'static str {
         match self {
-            Self::Node => "info,fanfare_raft::apply=trace,openraft=warn",
-            Self::Cluster => "info,fanfare_raft::apply=trace,openraft=warn,fanfare_delivery::leader=debug",
+            Self::Node => "info,fanfare_raft::storage::apply=trace,openraft=warn",
+            Self::Cluster => {
+                "info,fanfare_raft::storage::apply=trace,openraft=warn,fanfare_delivery::leader=debug"
+            }
         }
     }
 }

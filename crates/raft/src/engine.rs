@@ -1,4 +1,12 @@
-//! openraft's configuration.
+//! The configuration of openraft.
+//!
+//! [`entry`] defines its type parameters, and [`clock`] drives heartbeats and election timers.
+//! [`runtime`] adapts tokio so that a simulation can seed the election timeouts.
+
+pub(crate) mod entry;
+
+pub(crate) mod clock;
+pub(crate) mod runtime;
 
 use std::sync::Arc;
 

@@ -1,4 +1,21 @@
-//! The handle of one Raft group on this node: proposing, reading, membership, shutdown.
+//! The [`Group`] handle: proposals, reads, leadership and membership of one Raft group on this node.
+//!
+//! - All handles of a group share one [`replica`], which is opened with [`options`].
+//! - A write is a [`proposal`]. A linearizable read waits for a [`read_index`].
+//! - [`role`] reports who leads, [`lease`] how long a leader may act alone, and [`hand_over`] transfers leadership.
+//! - [`member_change`] adds and removes replicas.
+
+pub(crate) mod options;
+pub(crate) mod replica;
+
+pub(crate) mod proposal;
+pub(crate) mod read_index;
+
+pub(crate) mod hand_over;
+pub(crate) mod lease;
+pub(crate) mod role;
+
+pub(crate) mod member_change;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,22 +32,26 @@ use openraft::{
 use parking_lot::RwLock;
 use tokio::sync::{mpsc, watch};
 
-use crate::{
-    entry::NodeAddress,
-    error::{MembershipError, OpenError, ProposeError},
-    failure::GroupFailure,
+use self::{
     hand_over::LeadershipError,
-    host::Host,
-    id::{GroupId, Identity, ReplicaId},
-    inbox::ForwardedRequest,
     lease::LeaderLease,
-    machine::{Proposal, StateMachine, is_application},
     member_change::{GroupMembership, Member},
     options::GroupOptions,
-    peer::{ForwardedResponse, PeerError},
     proposal::PendingProposal,
     replica::Replica,
     role::Role,
+};
+use crate::{
+    engine::entry::NodeAddress,
+    error::{MembershipError, OpenError, ProposeError},
+    failure::GroupFailure,
+    host::Host,
+    id::{GroupId, Identity, ReplicaId},
+    machine::{Proposal, StateMachine, is_application},
+    transport::{
+        inbox::ForwardedRequest,
+        peer::{ForwardedResponse, PeerError},
+    },
 };
 
 /// Requests of other replicas that wait for the owner of the group.

@@ -14,7 +14,7 @@ use fanfare_environment::Environment;
 use fanfare_log::Store;
 use tokio::time::Instant;
 
-use crate::{
+use crate::transport::{
     inbox::Inbox,
     peer::{NoPeers, PeerTransport, Peers, Requests},
     throttle::LearnerThrottle,

@@ -14,67 +14,56 @@
 //! ```
 //!
 //! Invariant: what is persisted as applied never exceeds what the local log has flushed.
+//!
+//! Start with `host`, `group` and `machine`, which form the public API. Below them, `engine` sets up openraft, `storage`
+//! connects it to the log, and `transport` connects it to other nodes.
 
+mod host;
+
+mod group;
+mod machine;
+
+mod engine;
+mod storage;
+mod transport;
+
+mod codec;
 mod error;
 mod failure;
-mod group;
-mod hand_over;
-mod host;
 mod id;
-mod inbox;
-mod lease;
-mod machine;
-mod member_change;
-mod members;
-mod options;
-mod peer;
-mod peer_calls;
-mod proposal;
-mod role;
-
-mod apply;
-mod checkpoint;
-mod checkpoint_task;
-mod codec;
-mod compaction;
-mod engine;
-mod engine_clock;
-mod entry;
-mod log_storage;
-mod network;
-mod read_index;
-mod recovery;
-mod repair;
-mod replay;
-mod replica;
-mod rpc;
-mod runtime;
-mod throttle;
-
-pub mod memory;
 
 /// Filter of the engine's log lines that operators need: it calls every stop of a replica an error.
 pub const LOG_FILTER: &str = "openraft=error,openraft::raft::stream_append=off";
 
-pub use compaction::Compaction;
-pub use error::{MembershipError, OpenError, ProposeError};
-pub use failure::{GroupFailure, MachineError, RecoveryError};
-pub use group::Group;
-pub use hand_over::LeadershipError;
-pub use host::{Host, HostOptions, Timing};
-pub use id::{GroupId, ReplicaId};
-pub use inbox::{ForwardedRequest, Inbox};
-pub use lease::LeaderLease;
-pub use machine::{Anchor, ApplyMode, Proposal, StateMachine};
-pub use member_change::{GroupMembership, Member};
-pub use options::GroupOptions;
-pub use peer::{
-    ForwardedResponse, Message, MessageKind, NoPeers, PeerConnection, PeerError, PeerTransport, TrafficClass,
+pub use self::{
+    engine::runtime::seed_elections,
+    error::{MembershipError, OpenError, ProposeError},
+    failure::{GroupFailure, MachineError, RecoveryError},
+    group::{
+        Group,
+        hand_over::LeadershipError,
+        lease::LeaderLease,
+        member_change::{GroupMembership, Member},
+        options::GroupOptions,
+        proposal::{Applied, PendingProposal},
+        role::Role,
+    },
+    host::{Host, HostOptions, Timing},
+    id::{GroupId, ReplicaId},
+    machine::{Anchor, ApplyMode, Proposal, StateMachine},
+    storage::{
+        compaction::Compaction,
+        repair::{GroupDamage, Repair, RepairError},
+    },
+    transport::{
+        inbox::{ForwardedRequest, Inbox},
+        memory,
+        peer::{
+            ForwardedResponse, Message, MessageKind, NoPeers, PeerConnection, PeerError, PeerTransport,
+            TrafficClass,
+        },
+    },
 };
-pub use proposal::{Applied, PendingProposal};
-pub use repair::{GroupDamage, Repair, RepairError};
-pub use role::Role;
-pub use runtime::seed_elections;
 
 #[cfg(test)]
 mod tests;

@@ -11,7 +11,7 @@ use super::{
     ledger::add,
     node::{DEADLINE, Files, Node, member},
 };
-use crate::{NoPeers, ProposeError, ReplicaId, memory::MemoryNetwork};
+use crate::{NoPeers, ProposeError, ReplicaId, transport::memory::MemoryNetwork};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_replica_gets_the_trimmed_state_and_every_retained_entry() {

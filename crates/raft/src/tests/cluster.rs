@@ -9,7 +9,7 @@ use super::{
     ledger::{Ledger, Seen, add, trim},
     node::{DEADLINE, Files, Node, Settings, member, settings},
 };
-use crate::{Role, Timing, memory::MemoryNetwork};
+use crate::{Role, Timing, transport::memory::MemoryNetwork};
 
 pub(super) async fn join(network: &MemoryNetwork, files: Files, replica: u64) -> Node {
     let node = Node::open(files, replica, network.transport(replica)).await;

@@ -13,10 +13,10 @@ use tokio::time::timeout;
 use super::ledger::{add, trim};
 use super::node::{Files, GROUP, Node, applier, member};
 use crate::NoPeers;
-use crate::apply::Adapter;
-use crate::checkpoint_task;
-use crate::entry::{Entry, log_id_of, position_of};
-use crate::log_storage::durable;
+use crate::engine::entry::{Entry, log_id_of, position_of};
+use crate::storage::apply::Adapter;
+use crate::storage::checkpoint_task;
+use crate::storage::log_storage::durable;
 
 /// One run that appends, trims and checkpoints; for each acknowledgement, the operations on the disk until
 /// then.

@@ -14,8 +14,8 @@ use super::{
 use crate::{
     Group, GroupFailure, GroupId, GroupOptions, MachineError, NoPeers, OpenError, Proposal, ProposeError,
     ReplicaId, Role, StateMachine,
-    checkpoint::{CHECKPOINT_VERSION, Checkpoint},
-    memory::MemoryNetwork,
+    storage::checkpoint::{CHECKPOINT_VERSION, Checkpoint},
+    transport::memory::MemoryNetwork,
 };
 
 fn of_kind(kind: u8) -> Proposal {

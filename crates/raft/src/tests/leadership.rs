@@ -10,8 +10,8 @@ use super::{
     node::{DEADLINE, Files, Node, Settings, eventually, member},
 };
 use crate::{
-    LeadershipError, NoPeers, ProposeError, ReplicaId, Role, Timing, TrafficClass, lease::LeaseEnd,
-    memory::MemoryNetwork,
+    LeadershipError, NoPeers, ProposeError, ReplicaId, Role, Timing, TrafficClass, group::lease::LeaseEnd,
+    transport::memory::MemoryNetwork,
 };
 
 const FAST: Timing = Timing { heartbeat_ms: 150, election_min_ms: 300, election_max_ms: 600 };

@@ -11,7 +11,8 @@ use tokio::{sync::watch, time::timeout};
 use super::ledger::{Calls, Ledger};
 use crate::{
     Group, GroupId, GroupOptions, Host, HostOptions, Member, OpenError, PeerTransport, PendingProposal,
-    Proposal, ReplicaId, Role, Timing, apply::Applier, checkpoint::Checkpoints, members::MembersRecord,
+    Proposal, ReplicaId, Role, Timing,
+    storage::{apply::Applier, checkpoint::Checkpoints, members::MembersRecord},
 };
 
 /// Longer than anything takes on a busy machine; a test that waits this long has failed.

@@ -14,10 +14,12 @@ use super::{
 use crate::{
     Anchor, Group, GroupFailure, GroupId, GroupOptions, Host, NoPeers, OpenError, ReplicaId, Role,
     StateMachine,
-    apply::Progress,
-    checkpoint::{CHECKPOINT_VERSION, Checkpoint},
-    entry::{Entry, EntryPayload, log_id_of, position_of},
-    log_storage::LogStorage,
+    engine::entry::{Entry, EntryPayload, log_id_of, position_of},
+    storage::{
+        apply::Progress,
+        checkpoint::{CHECKPOINT_VERSION, Checkpoint},
+        log_storage::LogStorage,
+    },
 };
 
 pub(super) async fn with_entries(count: u32) -> (Node, u64) {

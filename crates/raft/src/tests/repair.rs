@@ -9,7 +9,8 @@ use super::ledger::{Ledger, add, trim};
 use super::node::{Files, GROUP, Node};
 use super::recovery::{cannot_open, edit_checkpoint, with_entries, with_entries_in};
 use crate::{
-    Anchor, GroupDamage, NoPeers, Repair, RepairError, ReplicaId, StateMachine, memory::MemoryNetwork,
+    Anchor, GroupDamage, NoPeers, Repair, RepairError, ReplicaId, StateMachine,
+    transport::memory::MemoryNetwork,
 };
 
 const FILLER: u8 = 9;

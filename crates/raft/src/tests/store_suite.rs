@@ -5,9 +5,9 @@ use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 
 use super::node::{Files, applier};
-use crate::apply::Adapter;
-use crate::entry::Types;
-use crate::log_storage::LogStorage;
+use crate::engine::entry::Types;
+use crate::storage::apply::Adapter;
+use crate::storage::log_storage::LogStorage;
 
 struct OverMemory;
 

@@ -12,10 +12,9 @@ use super::{
 };
 use crate::{
     PeerError, PendingProposal, ProposeError, ReplicaId, Role, Timing, TrafficClass,
-    entry::{LeaderId, NodeAddress, Vote, log_id_of},
+    engine::entry::{LeaderId, NodeAddress, Vote, log_id_of},
     id::Identity,
-    memory::MemoryNetwork,
-    rpc,
+    transport::{memory::MemoryNetwork, rpc},
 };
 
 /// Proposes entries of these counts to a leader without a quorum; returns when they are in its log.

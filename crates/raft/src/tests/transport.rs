@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     TrafficClass,
-    memory::{LinkFaults, LinkReport, MemoryNetwork},
+    transport::memory::{LinkFaults, LinkReport, MemoryNetwork},
 };
 
 /// A machine whose snapshot takes several chunks.

@@ -1,0 +1,136 @@
+//! The end of a leadership that its holder chooses: proposals under way are applied first, and none is refused meanwhile.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use openraft::{
+    async_runtime::{instant::Instant, watch::WatchReceiver},
+    type_config::alias::InstantOf,
+};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    engine::{PROPOSAL_PERMITS, entry::Types},
+    group::{replica::Replica, role::Role},
+    id::ReplicaId,
+};
+
+/// Time for proposers to see that this replica leads no more, and to hand over what they have begun.
+const PROPOSERS_WAIT: Duration = Duration::from_millis(10);
+/// Longest wait for the proposals under way, and then for the successor.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A voter that has answered nothing sent within so long is taken for gone.
+const ANSWER_AGE_MAX: Duration = Duration::from_secs(1);
+/// Entries that a successor may lack when the leadership is offered to it.
+const LAG_MAX: u64 = 64;
+
+/// The leadership stays where it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LeadershipError {
+    #[error("this replica does not lead")]
+    NotLeader,
+    #[error("the successor does not vote")]
+    NotVoter,
+    #[error("the successor does not answer")]
+    Silent,
+    #[error("the successor lacks {entries} entries")]
+    Behind { entries: u64 },
+    /// The group has paused for it, for 2 s at most.
+    #[error("the successor did not take over in time")]
+    NotTaken,
+}
+
+impl Replica {
+    /// See [`Group::hand_over`](crate::Group::hand_over).
+    pub(crate) async fn hand_over(&self, avoided: &BTreeSet<ReplicaId>) -> bool {
+        match best(&self.successors(), avoided) {
+            Some(successor) => self.hand_over_to(successor).await,
+            None => false,
+        }
+    }
+
+    /// See [`Group::offer_leadership`](crate::Group::offer_leadership).
+    pub(crate) async fn offer_leadership(&self, to: ReplicaId) -> Result<(), LeadershipError> {
+        self.check_successor(to)?;
+        if self.hand_over_to(to).await { Ok(()) } else { Err(LeadershipError::NotTaken) }
+    }
+
+    fn check_successor(&self, to: ReplicaId) -> Result<(), LeadershipError> {
+        let Role::Leader { .. } = *self.role.borrow() else { return Err(LeadershipError::NotLeader) };
+        if to == self.identity.replica || !self.members().voters.contains(&to) {
+            return Err(LeadershipError::NotVoter);
+        }
+        let last = self.raft.metrics().borrow_watched().last_log_index.unwrap_or_default();
+        let successor = self.successors().into_iter().find(|(replica, _)| *replica == to);
+        let (_, matched) = successor.ok_or(LeadershipError::Silent)?;
+        let entries = last.saturating_sub(matched);
+        if entries > LAG_MAX { Err(LeadershipError::Behind { entries }) } else { Ok(()) }
+    }
+
+    async fn hand_over_to(&self, successor: ReplicaId) -> bool {
+        let handing_over = &self.calls.leadership.handing_over;
+        handing_over.send_replace(true);
+        sleep(PROPOSERS_WAIT).await;
+        // All permits are free when nothing is under way, and nothing begins while they are held.
+        let drained = timeout(STEP_TIMEOUT, self.permits.acquire_many(PROPOSAL_PERMITS)).await;
+        let mut is_followed = false;
+        if matches!(drained, Ok(Ok(_))) && self.raft.trigger().transfer_leader(successor.0).await.is_ok() {
+            let mut role = self.role.clone();
+            let followed = role.wait_for(|role| matches!(role, Role::Follower { .. } | Role::Failed));
+            is_followed = matches!(timeout(STEP_TIMEOUT, followed).await, Ok(Ok(_)));
+        }
+        drop(drained);
+        // A proposer that goes on in the same term begins from the state that is applied: nothing that was begun before may
+        // follow. A proposal that is stuck holds up all later ones anyway.
+        let (handing_over, permits) = (handing_over.clone(), self.permits.clone());
+        self.tasks.spawn(async move {
+            drop(permits.acquire_many(PROPOSAL_PERMITS).await);
+            handing_over.send_replace(false);
+        });
+        is_followed
+    }
+
+    /// The other voters that answer this leader, each with the last entry that it has.
+    fn successors(&self) -> Vec<(ReplicaId, u64)> {
+        let Role::Leader { .. } = *self.role.borrow() else { return Vec::new() };
+        let (metrics, now) = (self.raft.metrics(), InstantOf::<Types>::now());
+        let metrics = metrics.borrow_watched();
+        let answers = |replica: u64| {
+            let answered = metrics.heartbeat.as_ref().and_then(|answered| *answered.get(&replica)?);
+            answered.is_some_and(|sent| now < sent.into_inner() + ANSWER_AGE_MAX)
+        };
+        let has = |replica: u64| {
+            let matched = metrics.replication.as_ref().and_then(|matched| *matched.get(&replica)?);
+            matched.map_or(0, |matched| matched.index)
+        };
+        let others = metrics.membership_config.membership().voter_ids();
+        let others = others.filter(|replica| *replica != self.identity.replica.0 && answers(*replica));
+        others.map(|replica| (ReplicaId(replica), has(replica))).collect()
+    }
+}
+
+/// The replica with the newest of the given last entries; one of `avoided` only if there is no other.
+fn best(successors: &[(ReplicaId, u64)], avoided: &BTreeSet<ReplicaId>) -> Option<ReplicaId> {
+    let rank = |(replica, matched): &&(ReplicaId, u64)| (!avoided.contains(replica), *matched);
+    successors.iter().max_by_key(rank).map(|(replica, _)| *replica)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_that_is_avoided_succeeds_only_if_there_is_no_other() {
+        let successors = [(ReplicaId(1), 7), (ReplicaId(2), 9), (ReplicaId(3), 8)];
+        for (count, avoided, expected) in [
+            (3, vec![], Some(2)),
+            (3, vec![2], Some(3)),
+            (3, vec![1, 2, 3], Some(2)),
+            (1, vec![1], Some(1)),
+            (0, vec![], None),
+        ] {
+            let set = avoided.iter().copied().map(ReplicaId).collect();
+            assert_eq!(best(&successors[..count], &set), expected.map(ReplicaId), "{count} {avoided:?}");
+        }
+    }
+}
