@@ -5,12 +5,12 @@ use fanfare_control::{
     SubscriptionStats, Withdrawals,
 };
 use fanfare_delivery::DeadLetter;
+use fanfare_node::Node;
 
 use crate::{
     event::EventName,
     faults::DISK_FULL,
     invariants::completeness::{self, Letters},
-    node::SimulatedNode,
     oracle::Oracle,
     setup::{Account, Route, RoutedSubscription},
     world::World,
@@ -22,12 +22,12 @@ const PURGE_CHANCE: u64 = 25;
 /// The books of one account.
 pub(crate) struct Accounting<'a> {
     world: &'a World,
-    node: &'a SimulatedNode,
+    node: &'a Node,
     account: &'a Account,
 }
 
 impl<'a> Accounting<'a> {
-    pub(crate) fn new(world: &'a World, node: &'a SimulatedNode, account: &'a Account) -> Self {
+    pub(crate) fn new(world: &'a World, node: &'a Node, account: &'a Account) -> Self {
         Self { world, node, account }
     }
 

@@ -1,17 +1,17 @@
 //! The events that are published when nothing fails any more, until everything is settled.
 
+use fanfare_node::Node;
 use tokio::time::Instant;
 
 use crate::{
     event::{CLOSING_KEY, EventName},
-    node::SimulatedNode,
     receiver::is_poison,
     setup::Account,
     world::World,
 };
 
 /// Publishes one more event, which the receiver takes. `number` is that of the next one.
-pub(crate) async fn publish(world: &World, node: &SimulatedNode, account: &Account, number: &mut u32) {
+pub(crate) async fn publish(world: &World, node: &Node, account: &Account, number: &mut u32) {
     let mut name = EventName { account: account.number, key: CLOSING_KEY, number: *number };
     while is_poison(&name.id()) {
         name.number += 1;

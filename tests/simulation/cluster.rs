@@ -27,7 +27,6 @@ use tokio_util::task::TaskTracker;
 use self::{
     faults::Injector,
     member::{Member, MemberLife},
-    observer::partitions,
 };
 use crate::{
     accounting::Accounting,
@@ -35,7 +34,7 @@ use crate::{
     invariants::replicas::NodeState,
     ledger::LifeStart,
     life::{end_at_panic, runtime, tick},
-    node::{NODES, PARTITIONS},
+    node::{NODES, PARTITIONS, partitions},
     producer::{PRODUCERS, Producer},
     reader,
     receiver::Mood,

@@ -10,6 +10,7 @@ use fanfare_catalog::{NewKey, Tenant};
 use fanfare_environment::{Environment, Simulation};
 use fanfare_ingest::{ReadError, ReadRefusal};
 use fanfare_model::PartitionId;
+use fanfare_node::Node;
 use fanfare_raft::Role;
 use parking_lot::Mutex;
 use tokio::{
@@ -23,7 +24,7 @@ use crate::{
     closing,
     disk::SimulatedDisk,
     event::{ACCOUNTS, EventName},
-    node::{NodeParts, PARTITIONS, SimulatedNode},
+    node::{PARTITIONS, SimulatedParts},
     plan::LifePlan,
     producer::{PRODUCERS, Producer, ProducerState},
     reader,
@@ -182,7 +183,7 @@ impl Running {
     async fn run(self, keys: &Mutex<Vec<NewKey>>) -> End {
         self.plan.arm(&self.disk);
         let started = async {
-            let node = SimulatedNode::start(self.node_parts()).await?;
+            let node = self.node_parts().start().await?;
             let accounts = Account::ensure_all(&node, keys).await?;
             self.world.oracle.lock().know(&accounts);
             anyhow::Ok((node, accounts))
@@ -222,8 +223,8 @@ impl Running {
         }
     }
 
-    fn node_parts(&self) -> NodeParts {
-        NodeParts {
+    fn node_parts(&self) -> SimulatedParts {
+        SimulatedParts {
             world: self.world.clone(),
             machine: self.machine.clone(),
             power: self.power.clone(),
@@ -240,7 +241,7 @@ impl Running {
         }
     }
 
-    fn start_producers(&self, node: &SimulatedNode, accounts: &[Account]) {
+    fn start_producers(&self, node: &Node, accounts: &[Account]) {
         for (index, account) in (0..PRODUCERS).zip(accounts.iter().cycle()) {
             let producer = Producer {
                 index,
@@ -255,7 +256,7 @@ impl Running {
     }
 
     /// Reads the whole log again and again for `time`.
-    async fn watch(&self, node: &SimulatedNode, accounts: &[Account], time: Duration) {
+    async fn watch(&self, node: &Node, accounts: &[Account], time: Duration) {
         let until = Instant::now() + time;
         while Instant::now() < until {
             self.read_all(node, accounts).await;
@@ -274,13 +275,13 @@ impl Running {
         }
     }
 
-    async fn redrive(&self, node: &SimulatedNode, account: &Account) {
+    async fn redrive(&self, node: &Node, account: &Account) {
         if let Err(error) = Accounting::new(&self.world, node, account).redrive().await {
             self.blame(format!("{error:#}"));
         }
     }
 
-    async fn read_all(&self, node: &SimulatedNode, accounts: &[Account]) {
+    async fn read_all(&self, node: &Node, accounts: &[Account]) {
         for partition in 0..PARTITIONS {
             let Err(error) = self.read_partition(node, accounts, partition).await else { continue };
             self.world.trace.add(format_args!("read {partition} failed: {error:#}"));
@@ -302,12 +303,7 @@ impl Running {
     }
 
     /// Reads a partition as each of its accounts, and compares what they see together with what was promised before.
-    async fn read_partition(
-        &self,
-        node: &SimulatedNode,
-        accounts: &[Account],
-        partition: u16,
-    ) -> anyhow::Result<()> {
+    async fn read_partition(&self, node: &Node, accounts: &[Account], partition: u16) -> anyhow::Result<()> {
         let handle = node.directory.local(PartitionId::events(partition))?;
         let before = *handle.positions().borrow();
         let promised_end = self.world.oracle.lock().promised_end(partition);
@@ -335,7 +331,7 @@ impl Running {
     }
 
     /// An orderly stop.
-    async fn stop(&self, node: &SimulatedNode) -> End {
+    async fn stop(&self, node: &Node) -> End {
         if timeout(STOPPED_WITHIN, node.shutdown()).await.is_err() {
             self.blame(format!("the node did not stop within {STOPPED_WITHIN:?}"));
         }
@@ -344,7 +340,7 @@ impl Running {
     }
 
     /// No faults any more: everything that was published is delivered in bounded time, and every count is exact.
-    async fn finish(&self, node: &SimulatedNode, all_accounts: &[Account]) -> End {
+    async fn finish(&self, node: &Node, all_accounts: &[Account]) -> End {
         sleep(Duration::from_secs(2)).await;
         self.world.producers.lock().iter_mut().for_each(|producer| producer.end());
         self.read_all(node, all_accounts).await;
@@ -384,7 +380,7 @@ impl Running {
         self.stop(node).await
     }
 
-    fn is_settled(&self, node: &SimulatedNode, accounts: &[&Account]) -> bool {
+    fn is_settled(&self, node: &Node, accounts: &[&Account]) -> bool {
         let producers = self.world.producers.lock();
         let published = producers_of(&producers, accounts).all(|producer| producer.is_done());
         let matched = accounts.iter().all(|account| {
@@ -400,7 +396,7 @@ impl Running {
             })
     }
 
-    fn unsettled(&self, node: &SimulatedNode, accounts: &[&Account]) -> String {
+    fn unsettled(&self, node: &Node, accounts: &[&Account]) -> String {
         let producers = self.world.producers.lock();
         let pending: Vec<&[EventName]> =
             producers_of(&producers, accounts).map(|producer| producer.pending()).collect();

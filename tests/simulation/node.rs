@@ -1,19 +1,20 @@
-//! One node as `fanfare serve` wires it, with simulated parts below and without a listener above.
+//! Starts the same [`Node`] as `fanfare serve`, on a simulated disk, network and clock.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use fanfare_catalog::{Catalog, CatalogOptions, ViewStorage};
-use fanfare_cluster::{Directory, Founders, NoForwarder, Replicas, ReplicasParts, StreamOptions};
-use fanfare_control::Control;
-use fanfare_delivery::{Delivery, DeliveryOptions, DeliveryParts, RetryPolicy};
+use fanfare_activity::AttemptBudget;
+use fanfare_catalog::{CatalogOptions, ViewStorage};
+use fanfare_cluster::{Founders, StreamOptions};
+use fanfare_delivery::{DeliveryOptions, RetryPolicy};
 use fanfare_environment::Environment;
-use fanfare_ingest::{EventReader, Ingest, IngestLimits, IngestParts, ReadLimits};
+use fanfare_ingest::{IngestLimits, ReadLimits};
 use fanfare_log::{ClusterMember, FileSystem, Store, StoreOptions};
-use fanfare_model::Stream;
+use fanfare_model::{PartitionId, Stream};
+use fanfare_node::{Lifecycle, Node, NodeOptions, NodeParts};
 use fanfare_partition::{Budgets, MemoryLimits, PartitionOptions, Quota};
 use fanfare_raft::{Host, HostOptions, Member, memory::MemoryNetwork};
 use fanfare_sinks::{EgressPolicy, Factory};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio::runtime::Handle;
 
 use crate::{
     disk::SimulatedDisk,
@@ -31,24 +32,12 @@ pub(crate) const WINDOW_EVENTS: usize = 16;
 const DELIVERY_MEMORY_BYTES: usize = 32 << 10;
 const DATA_DIR: &str = "/data/fanfare";
 const SEGMENT_BYTES: u64 = 32 << 10;
-const DRAIN: Duration = Duration::from_secs(10);
-
-pub(crate) struct SimulatedNode {
-    pub(crate) catalog: Catalog,
-    pub(crate) directory: Directory,
-    pub(crate) ingest: Ingest,
-    pub(crate) reader: EventReader,
-    pub(crate) control: Control,
-    store: Store,
-    pub(crate) environment: Environment,
-    replicas: Replicas,
-    delivery: Delivery,
-    tasks: TaskTracker,
-    stop_serving: CancellationToken,
-}
+/// Allows each account about 1 KiB of attempt records per second, so that events remain most of the disk traffic and
+/// most disk faults still hit them.
+const ATTEMPT_BUDGET: AttemptBudget = AttemptBudget { bytes: 1 << 20, period_ms: 1_000_000 };
 
 /// The simulated parts below one life of a node.
-pub(crate) struct NodeParts {
+pub(crate) struct SimulatedParts {
     pub(crate) world: Arc<World>,
     pub(crate) machine: Arc<Machine>,
     pub(crate) power: Arc<Power>,
@@ -66,10 +55,10 @@ pub(crate) struct Peers {
     pub(crate) number: u64,
 }
 
-impl SimulatedNode {
-    pub(crate) async fn start(parts: NodeParts) -> anyhow::Result<Self> {
-        let NodeParts { world, machine, power, disk, network, environment, peers } = parts;
-        let tasks = TaskTracker::new();
+impl SimulatedParts {
+    /// Starts a node and waits until it can serve clients.
+    pub(crate) async fn start(self) -> anyhow::Result<Node> {
+        let Self { world, machine, power, disk, network, environment, peers } = self;
         let on_fatal = {
             let (disk, power) = (disk.clone(), power);
             // The process ends inside the call that failed.
@@ -90,74 +79,34 @@ impl SimulatedNode {
             None => (Host::without_peers(store.clone(), environment.clone()), Vec::new()),
             Some(peers) => (peers.host(&store, &environment), founders()),
         };
-        let replication = founders.len().max(1);
-        let view = ViewStorage::Memory(machine.view.lock().clone());
-        let options = CatalogOptions {
-            partitions: PARTITIONS,
-            snapshot_entries: 8,
-            founders,
-            ..CatalogOptions::default()
-        };
-        let catalog = Catalog::open(&host, view, options).await?;
-        let replicas = Replicas::open(ReplicasParts {
-            catalog: catalog.clone(),
-            host,
-            budgets: budgets(),
-            streams: streams(world.retention),
-            replication,
-            forwarder: Arc::new(NoForwarder),
-            tasks: tasks.clone(),
-        })
-        .await?;
-        let directory = replicas.directory();
         let policy = EgressPolicy { allow_http: true, ..EgressPolicy::default() };
-        let sinks = Factory::over(Arc::new(network), policy, environment.clone());
-        let delivery = Delivery::start(
-            DeliveryParts {
-                catalog: catalog.clone(),
-                directory: directory.clone(),
-                sinks: sinks.clone(),
-                environment: environment.clone(),
-                recorder: Default::default(),
+        let view = ViewStorage::Memory(machine.view.lock().clone());
+        let parts = NodeParts {
+            host,
+            view,
+            sinks: Factory::over(Arc::new(network), policy, environment),
+            compatibility_check: None,
+            replication_runtime: Handle::current(),
+            lifecycle: Lifecycle::default(),
+        };
+        let options = NodeOptions {
+            catalog: CatalogOptions {
+                partitions: PARTITIONS,
+                snapshot_entries: 8,
+                founders,
+                ..CatalogOptions::default()
             },
-            delivery_options(world.advance_interval_ms),
-        );
-        let stop_serving = CancellationToken::new();
-        let parts = IngestParts {
-            catalog: catalog.clone(),
-            directory: directory.clone(),
-            environment: environment.clone(),
-            tasks: tasks.clone(),
-            stop: stop_serving.clone(),
+            streams: streams(world.retention),
+            budgets: budgets(),
+            ingest: ingest_limits(),
+            reads: ReadLimits { reads_max: 8, account_reads_max: 8 },
+            delivery: delivery_options(world.advance_interval_ms),
+            attempt_budget: ATTEMPT_BUDGET,
+            drain_timeout: Duration::from_secs(10),
         };
-        let node = Self {
-            ingest: Ingest::new(parts.clone(), ingest_limits()),
-            reader: EventReader::new(parts, ReadLimits { reads_max: 8, account_reads_max: 8 }),
-            control: Control::new(catalog.clone(), delivery.clone(), sinks, environment.clone()),
-            catalog,
-            directory: directory.clone(),
-            store: store.clone(),
-            environment,
-            replicas,
-            delivery,
-            tasks,
-            stop_serving,
-        };
-        store.keep_pool_filled(Duration::from_secs(2))?;
-        directory.wait_for_leaders(Duration::from_secs(5)).await;
+        let node = Node::start(parts, options).await?;
+        node.wait_for_leaders().await;
         Ok(node)
-    }
-
-    /// As `fanfare serve` at a SIGTERM.
-    pub(crate) async fn shutdown(&self) {
-        self.stop_serving.cancel();
-        self.delivery.shutdown(DRAIN).await;
-        self.replicas.shutdown().await;
-        self.catalog.shutdown().await;
-        self.tasks.close();
-        let store = self.store.clone();
-        self.environment.run_blocking(move || store.close()).await;
-        drop(tokio::time::timeout(DRAIN, self.tasks.wait()).await);
     }
 }
 
@@ -187,10 +136,24 @@ fn store_options() -> StoreOptions {
     }
 }
 
+/// Returns the partitions of all streams.
+pub(crate) fn partitions() -> impl Iterator<Item = PartitionId> {
+    let of = |stream| (0..partition_count(stream)).map(move |index| PartitionId { stream, index });
+    Stream::ALL.into_iter().flat_map(of)
+}
+
+fn partition_count(stream: Stream) -> u16 {
+    if stream == Stream::Events { PARTITIONS } else { 1 }
+}
+
 fn budgets() -> Budgets {
-    let limits =
-        MemoryLimits { dedup_bytes_max: 48 << 20, queue_bytes_max: 3 << 20, read_cache_bytes_max: 3 << 18 };
-    Budgets::new(limits, u64::from(PARTITIONS) + 1)
+    let count = partitions().count() as u64;
+    let limits = MemoryLimits {
+        dedup_bytes_max: count * (16 << 20),
+        queue_bytes_max: count * (1 << 20),
+        read_cache_bytes_max: count * (256 << 10),
+    };
+    Budgets::new(limits, count)
 }
 
 fn streams(retention: Retention) -> Vec<StreamOptions> {
@@ -205,11 +168,16 @@ fn streams(retention: Retention) -> Vec<StreamOptions> {
         labels: None,
     };
     let quota = Some(Quota::Limit { account_bytes_max: 32 << 20, stream_bytes_max: 64 << 20 });
-    let dead_letters = PartitionOptions { retention_bytes: u64::MAX, quota, ..events };
-    vec![
-        StreamOptions { stream: Stream::Events, partitions: PARTITIONS, partition: events },
-        StreamOptions { stream: Stream::DeadLetters, partitions: 1, partition: dead_letters },
-    ]
+    let options = |stream| {
+        let labels = fanfare_activity::labels_of(stream);
+        let partition = match stream {
+            Stream::Events => events.clone(),
+            Stream::Attempts => PartitionOptions { retention_bytes: u64::MAX, labels, ..events },
+            _ => PartitionOptions { retention_bytes: u64::MAX, quota, labels, ..events },
+        };
+        StreamOptions { stream, partitions: partition_count(stream), partition }
+    };
+    Stream::ALL.map(options).into()
 }
 
 fn delivery_options(advance_interval_ms: u64) -> DeliveryOptions {

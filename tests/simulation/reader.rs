@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use fanfare_ingest::{ReadQuery, ReadRefusal};
 use fanfare_model::{Event, StartAt};
+use fanfare_node::Node;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     event::{EventName, SeenEvent},
-    node::SimulatedNode,
     setup::Account,
     world::World,
 };
@@ -19,7 +19,7 @@ use crate::{
 /// If the node refuses the read.
 pub(crate) async fn read(
     world: &World,
-    node: &SimulatedNode,
+    node: &Node,
     account: &Account,
 ) -> Result<Vec<SeenEvent>, ReadRefusal> {
     read_from(StartAt::Earliest, world, node, account).await
@@ -33,7 +33,7 @@ pub(crate) async fn read(
 pub(crate) async fn read_from(
     start: StartAt,
     world: &World,
-    node: &SimulatedNode,
+    node: &Node,
     account: &Account,
 ) -> Result<Vec<SeenEvent>, ReadRefusal> {
     let query = ReadQuery {

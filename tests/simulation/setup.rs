@@ -6,11 +6,12 @@ use fanfare_control::{
     SubscriptionSettings, WebhookSettings,
 };
 use fanfare_model::{DeliverySettings, StartAt, WebhookMethod};
+use fanfare_node::Node;
 use parking_lot::Mutex;
 
 use crate::{
     event::{ACCOUNTS, EventName, TYPES},
-    node::{PARTITIONS, SimulatedNode},
+    node::PARTITIONS,
     receiver::HOST,
 };
 
@@ -62,10 +63,7 @@ pub(crate) struct Account {
 
 impl Account {
     /// Makes what is missing of each account; `keys` are the known ones, by the account's number.
-    pub(crate) async fn ensure_all(
-        node: &SimulatedNode,
-        keys: &Mutex<Vec<NewKey>>,
-    ) -> anyhow::Result<Vec<Self>> {
+    pub(crate) async fn ensure_all(node: &Node, keys: &Mutex<Vec<NewKey>>) -> anyhow::Result<Vec<Self>> {
         let mut accounts: Vec<Self> = Vec::new();
         for number in 0..ACCOUNTS {
             let account = Self::ensure(node, number, keys).await?;
@@ -79,7 +77,7 @@ impl Account {
         Ok(accounts)
     }
 
-    async fn ensure(node: &SimulatedNode, number: u32, keys: &Mutex<Vec<NewKey>>) -> anyhow::Result<Self> {
+    async fn ensure(node: &Node, number: u32, keys: &Mutex<Vec<NewKey>>) -> anyhow::Result<Self> {
         let key = keys.lock().get(number as usize).cloned();
         let key = match key {
             Some(key) => key,
@@ -127,7 +125,7 @@ impl Account {
 
 /// A key of an account besides the first, which is made if it is not there. A crash may have left it without a known
 /// key.
-async fn other_account(node: &SimulatedNode, number: u32) -> anyhow::Result<NewKey> {
+async fn other_account(node: &Node, number: u32) -> anyhow::Result<NewKey> {
     let name = format!("account {number}");
     let view = node.catalog.view();
     let found = view.accounts.values().find(|found| found.account.name == name);
@@ -135,7 +133,7 @@ async fn other_account(node: &SimulatedNode, number: u32) -> anyhow::Result<NewK
         Some(found) => found.account.id,
         None => node.catalog.create_account(&name).await?.id,
     };
-    let key = NewKey::generate(&**node.environment.random(), Role::Admin);
+    let key = NewKey::generate(&**node.host.environment().random(), Role::Admin);
     node.catalog.create_key(id, &key).await?;
     Ok(key)
 }

@@ -31,6 +31,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("activity", &["cluster", "partition", "catalog", "sinks", "proto"]),
     ("delivery", &["activity", "cluster", "partition", "catalog", "json-schema", "sinks"]),
     ("control", &["activity", "catalog", "json-schema", "sinks", "delivery", "cluster"]),
+    (
+        "node",
+        &["control", "delivery", "activity", "sinks", "ingest", "cluster", "catalog", "partition", "raft"],
+    ),
     ("edge", &["control", "ingest", "proto", "api"]),
     ("client", &["proto"]),
     ("testkit", &["client", "proto"]),
@@ -39,6 +43,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "server",
         &[
             "activity",
+            "node",
             "edge",
             "ingest",
             "cluster",

@@ -14,11 +14,13 @@ mod units;
 
 use std::{net::SocketAddr, path::PathBuf};
 
-use fanfare_catalog::EncryptionKeys;
+use fanfare_catalog::{CatalogOptions, EncryptionKeys, ViewStorage};
 use fanfare_delivery::{DeliveryOptions, RetryPolicy};
 use fanfare_edge::{ChangeLimits, ListenerLimits};
 use fanfare_ingest::{IngestLimits, ReadLimits};
 use fanfare_log::StoreOptions;
+use fanfare_node::NodeOptions;
+use fanfare_raft::Member;
 use fanfare_sinks::{ConnectionLimits, EgressPolicy};
 use fanfare_tls::CertificateFiles;
 use serde::{Deserialize, Serialize};
@@ -399,7 +401,43 @@ impl StorageConfig {
 }
 
 impl Config {
-    pub(crate) fn delivery_options(&self) -> DeliveryOptions {
+    /// Returns the options for a node whose cluster has `founders` as its initial members.
+    ///
+    /// # Errors
+    /// If the encryption keys cannot be read.
+    pub(crate) fn node_options(&self, founders: Vec<Member>) -> Result<NodeOptions, ConfigError> {
+        Ok(NodeOptions {
+            catalog: self.catalog_options(founders)?,
+            streams: self.streams(),
+            budgets: self.budgets(),
+            ingest: self.ingest_limits(),
+            reads: ReadLimits {
+                reads_max: self.limits.reads_max,
+                account_reads_max: self.limits.account_reads_max,
+            },
+            delivery: self.delivery_options(),
+            attempt_budget: self.activity.budget(),
+            drain_timeout: self.delivery.drain_timeout.0,
+        })
+    }
+
+    /// # Errors
+    /// If the encryption keys cannot be read.
+    pub(crate) fn catalog_options(&self, founders: Vec<Member>) -> Result<CatalogOptions, ConfigError> {
+        Ok(CatalogOptions {
+            founders,
+            schema_bytes_max: self.limits.schema_bytes_max.0,
+            partitions: self.publish.partitions,
+            snapshot_entries: 5000,
+            encryption_keys: self.node.encryption_keys()?,
+        })
+    }
+
+    pub(crate) fn view_storage(&self) -> ViewStorage {
+        ViewStorage::Directory(self.node.data_dir.join("catalog"))
+    }
+
+    fn delivery_options(&self) -> DeliveryOptions {
         let delivery = &self.delivery;
         DeliveryOptions {
             window_events: delivery.window_events,
@@ -424,7 +462,7 @@ impl Config {
         }
     }
 
-    pub(crate) fn ingest_limits(&self) -> IngestLimits {
+    fn ingest_limits(&self) -> IngestLimits {
         IngestLimits {
             event_bytes_max: self.limits.event_bytes_max.as_usize(),
             request_bytes_max: self.limits.request_bytes_max.as_usize(),
@@ -433,10 +471,6 @@ impl Config {
             stream_window_bytes: self.publish.stream_window_bytes.as_u32(),
             schema_cache_bytes: self.publish.schema_cache_bytes.as_usize(),
         }
-    }
-
-    pub(crate) fn read_limits(&self) -> ReadLimits {
-        ReadLimits { reads_max: self.limits.reads_max, account_reads_max: self.limits.account_reads_max }
     }
 
     pub(crate) fn change_limits(&self) -> ChangeLimits {

@@ -6,8 +6,8 @@
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use anyhow::{Context, ensure};
-use fanfare_catalog::View;
-use fanfare_model::{PartitionId, Stream};
+use fanfare_model::PartitionId;
+use fanfare_node::check_partitions;
 use fanfare_partition::log_name;
 use rustix::process::geteuid;
 
@@ -71,7 +71,7 @@ pub(crate) fn contents(directory: &Path) -> anyhow::Result<Contents> {
 pub(crate) fn check_founded(config: &Config) -> anyhow::Result<()> {
     let directory = &config.node.data_dir;
     match contents(directory)? {
-        Contents::Node => check_partitions(config.publish.partitions, partitions_on_disk(directory)?),
+        Contents::Node => Ok(check_partitions(config.publish.partitions, partitions_on_disk(directory)?)?),
         Contents::Empty => anyhow::bail!(
             "node.data_dir = {directory}: there is no node; mount its volume or correct the path, or found a new node \
              with `fanfare init --data-dir {directory}`",
@@ -135,16 +135,6 @@ fn foreign(directory: &Path, name: &str) -> anyhow::Error {
     )
 }
 
-/// # Errors
-/// If `configured` is lower than what the catalog has placed or given to an account.
-pub(crate) fn check_catalog(configured: u16, view: &View) -> anyhow::Result<()> {
-    let placed = view.cluster.replicas.iter().map(|replica| replica.partition);
-    let placed =
-        placed.filter(|partition| partition.stream == Stream::Events).map(|partition| partition.index);
-    let shards = view.accounts.values().flat_map(|account| account.account.shard.partitions.iter().copied());
-    check_partitions(configured, placed.chain(shards).max().map_or(0, |last| last + 1))
-}
-
 /// Number of partitions of `events` that the directory has logs for: one more than the highest of them.
 ///
 /// # Errors
@@ -165,16 +155,6 @@ pub(crate) fn partitions_on_disk(directory: &Path) -> anyhow::Result<u16> {
         partitions = partitions.max(index.map_or(0, |index| index.saturating_add(1)));
     }
     Ok(partitions)
-}
-
-/// Partitions that are not configured would be kept and neither led nor shown: their events would look lost.
-fn check_partitions(configured: u16, known: u16) -> anyhow::Result<()> {
-    ensure!(
-        known <= configured,
-        "publish.partitions is {configured}, and the node has {known}: partitions may be added and never taken away; \
-         set publish.partitions = {known}, or give the node's own configuration with --config"
-    );
-    Ok(())
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     config::{ByteSize, Config, LogFormat, TelemetryConfig},
     data_directory, first_key,
-    node::Node,
+    node::Server,
     original, private_files,
     shutdown::StopSignals,
     telemetry, terminal,
@@ -129,7 +129,7 @@ pub(crate) async fn run(command: DevCommand) -> anyhow::Result<()> {
 
 /// The nodes that are tried out.
 enum DevBroker {
-    Alone(Box<Node>),
+    Alone(Box<Server>),
     Cluster(DevCluster),
 }
 
@@ -142,7 +142,7 @@ impl DevBroker {
          `fanfare serve --accept-copy --data-dir {directory}`",
             directory = data_dir.display()
         );
-        Ok(Self::Alone(Box::new(Node::start(config, egress()).await?)))
+        Ok(Self::Alone(Box::new(Server::start(config, egress()).await?)))
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {
@@ -191,7 +191,7 @@ fn config(command: &DevCommand, data_dir: &Path) -> Config {
     config.activity.attempt_retention_bytes = ByteSize::mib(256);
     config.activity.retention_bytes = ByteSize::mib(256);
     config.storage.pool_segments_max = 4;
-    let log = format!("warn,{},fanfare::shutdown=info", fanfare_raft::LOG_FILTER);
+    let log = format!("warn,{},fanfare::shutdown=info,fanfare_node::drain=info", fanfare_raft::LOG_FILTER);
     config.telemetry = TelemetryConfig { log, log_format: LogFormat::Text };
     config
 }
@@ -216,7 +216,7 @@ fn egress() -> EgressPolicy {
 }
 
 /// The dev account's key: made on the first start, kept beside the data for the next.
-async fn key(node: &Node, data_dir: &Path) -> anyhow::Result<Secret> {
+async fn key(node: &Server, data_dir: &Path) -> anyhow::Result<Secret> {
     let file = data_dir.join("dev-key");
     first_key::ensure(&node.catalog, "dev", &file).await?;
     let text = std::fs::read_to_string(&file).with_context(|| {

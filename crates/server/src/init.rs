@@ -8,12 +8,13 @@ use fanfare_cli::Format;
 use fanfare_environment::Environment;
 use fanfare_log::Store;
 use fanfare_model::Secret;
+use fanfare_node::open_catalog;
 use fanfare_raft::Host;
 
 use crate::{
     config::Config,
     data_directory::{self, Contents},
-    first_key, node, private_files, serve, store, terminal,
+    first_key, private_files, serve, store, terminal,
 };
 
 /// Found a single node: its data directory, its identity, its first account and key
@@ -109,7 +110,7 @@ async fn found_once(config: &Config, name: &str) -> anyhow::Result<Option<Founde
 /// None if there is an account already.
 async fn first_account(config: &Config, name: &str, store: &Store) -> anyhow::Result<Option<Founded>> {
     let host = Host::without_peers(store.clone(), Environment::system());
-    let catalog = node::open_catalog(config, &host, Vec::new()).await?;
+    let catalog = open_catalog(&host, config.view_storage(), config.catalog_options(Vec::new())?).await?;
     let founded = async {
         if !catalog.view().accounts.is_empty() {
             return Ok(None);
@@ -153,7 +154,9 @@ mod tests {
 
         let store = store::open(&config).unwrap();
         let host = Host::without_peers(store.clone(), Environment::system());
-        let catalog = node::open_catalog(&config, &host, Vec::new()).await.unwrap();
+        let catalog = open_catalog(&host, config.view_storage(), config.catalog_options(Vec::new()).unwrap())
+            .await
+            .unwrap();
         let tenant = catalog.authenticate(founded.key.expose()).expect("the key is known");
         assert_eq!(tenant.account(), founded.account.id);
         catalog.shutdown().await;

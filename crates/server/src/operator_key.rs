@@ -184,7 +184,7 @@ mod tests {
     use super::*;
     use crate::{
         config::{ByteSize, Config},
-        node::Node,
+        node::Server,
     };
 
     #[tokio::test]
@@ -201,7 +201,7 @@ mod tests {
         config.activity.retention_bytes = ByteSize::mib(256);
         config.storage.pool_segments_max = 1;
         config.publish.partitions = 1;
-        let node = Node::start(config, EgressPolicy::default()).await.unwrap();
+        let node = Server::start(config, EgressPolicy::default()).await.unwrap();
         let empty = ask(&directory, None).await.unwrap_err().to_string();
         assert!(empty.contains("no account yet"), "{empty}");
         let first = node.catalog.create_account("first").await.unwrap();

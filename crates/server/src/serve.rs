@@ -10,7 +10,7 @@ use crate::{
     command_line::version,
     config::{self, Config},
     data_directory, first_key, hangup,
-    node::{Node, certificate},
+    node::{Server, certificate},
     original::DeliveryStart,
     private_files,
     shutdown::StopSignals,
@@ -73,7 +73,7 @@ pub(crate) async fn run(command: ServeCommand) -> anyhow::Result<()> {
     let data_dir = config.node.data_dir.clone();
     // Before the recovery, which may be long: whoever runs the process sees that it lives.
     let admin = AdminPort::open(config.listen.admin.0).await?;
-    let node = Node::start_as(config, egress, start).await?;
+    let node = Server::start_as(config, egress, start).await?;
     admin.observe(node.vitals.clone());
     admin.measure(node.metrics.clone());
     if let Some(founders) = founders {
@@ -99,7 +99,7 @@ pub(crate) async fn run(command: ServeCommand) -> anyhow::Result<()> {
 }
 
 /// The first account of a cluster, and its key.
-async fn make_first_key(node: &Node, data_dir: &Path) -> anyhow::Result<()> {
+async fn make_first_key(node: &Server, data_dir: &Path) -> anyhow::Result<()> {
     let file = data_dir.join(first_key::FILE);
     if first_key::ensure(&node.catalog, "default", &file).await?.is_some() {
         tracing::info!(

@@ -1,19 +1,10 @@
-//! Requests to stop the process, and the log of what a stop waits for.
+//! The signals that stop the process.
 
-use std::{future::Future, process, time::Duration};
+use std::{future::Future, process};
 
-use fanfare_delivery::Delivery;
-use jiff::Timestamp;
-use tokio::{
-    signal::unix::{Signal, SignalKind, signal},
-    time::interval,
-};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::hangup::hangups;
-
-const LOG_INTERVAL: Duration = Duration::from_secs(3);
-/// Sinks that a log line names.
-const SINKS_NAMED_MAX: usize = 8;
 
 /// SIGINT and SIGTERM, caught from here on: none is missed between two waits.
 pub(crate) struct StopSignals {
@@ -105,42 +96,4 @@ impl std::fmt::Display for StopSignal {
             Self::Hangup => "SIGHUP",
         })
     }
-}
-
-/// No new request begins; those under way get `drain` to end. What is waited for is logged at once and every few seconds.
-pub(crate) async fn drain(delivery: &Delivery, drain: Duration) {
-    let until = Timestamp::now().saturating_add(drain).expect("a duration has no calendar units");
-    let drained = delivery.shutdown(drain);
-    let logged = async {
-        let mut ticks = interval(LOG_INTERVAL);
-        loop {
-            ticks.tick().await;
-            log_requests(delivery, until);
-        }
-    };
-    tokio::select! {
-        biased;
-        () = drained => {}
-        () = logged => {}
-    }
-}
-
-fn log_requests(delivery: &Delivery, until: Timestamp) {
-    let running = delivery.running_requests();
-    let requests: usize = running.values().sum();
-    if requests == 0 {
-        return;
-    }
-    let mut sinks: Vec<_> = running.into_iter().collect();
-    sinks.sort_by_key(|(_, requests)| std::cmp::Reverse(*requests));
-    let more = sinks.len().saturating_sub(SINKS_NAMED_MAX);
-    let named = sinks.iter().take(SINKS_NAMED_MAX).map(|(sink, requests)| format!("{sink}: {requests}"));
-    let more = (more > 0).then(|| format!("{more} more sinks"));
-    let sinks: Vec<String> = named.chain(more).collect();
-    tracing::info!(
-        requests,
-        sinks = sinks.join(", "),
-        until = %until.strftime("%H:%M:%SZ"),
-        "waiting for requests to sinks to end; publishing and reading go on"
-    );
 }

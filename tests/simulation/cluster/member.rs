@@ -9,13 +9,14 @@ use std::{
 };
 
 use fanfare_environment::{Environment, MajorityClock, Simulation};
+use fanfare_node::Node;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::Cluster;
 use crate::{
     disk::SimulatedDisk,
-    node::{NodeParts, Peers, SimulatedNode},
+    node::{Peers, SimulatedParts},
     receiver::SimulatedNetwork,
     world::{End, Machine, Power},
 };
@@ -37,7 +38,7 @@ pub(crate) struct Member {
 /// From a start of the node to its end.
 pub(crate) struct MemberLife {
     pub(super) number: u64,
-    pub(super) node: SimulatedNode,
+    pub(super) node: Node,
     pub(super) power: Arc<Power>,
     pub(super) disk: SimulatedDisk,
     pub(super) simulation: Simulation,
@@ -98,7 +99,7 @@ impl Member {
         let clock = Arc::new(MajorityClock::new(simulation.clock()));
         *self.clock.lock() = Some(clock.clone());
         cluster.compare_clocks();
-        let node = SimulatedNode::start(NodeParts {
+        let parts = SimulatedParts {
             machine,
             power: power.clone(),
             disk: disk.clone(),
@@ -112,8 +113,8 @@ impl Member {
             environment: Environment::simulated(&simulation).with_clock(clock),
             peers: Some(Peers { network: cluster.network.clone(), number }),
             world,
-        });
-        let node = node.await?;
+        };
+        let node = parts.start().await?;
         *self.life.lock() = Some(Arc::new(MemberLife { number, node, power, disk, simulation }));
         Ok(())
     }

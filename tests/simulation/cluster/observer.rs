@@ -18,7 +18,7 @@ use crate::{
         leaders::{self, ActingLeader, Group},
         offsets,
     },
-    node::PARTITIONS,
+    node::partitions,
 };
 
 const INTERVAL: Duration = Duration::from_millis(10);
@@ -101,9 +101,4 @@ impl Cluster {
             self.world.oracle.lock().judge(|_| checked.with_context(|| format!("{id} at node {node}")));
         }
     }
-}
-
-/// All partitions of a cluster.
-pub(super) fn partitions() -> impl Iterator<Item = PartitionId> {
-    (0..PARTITIONS).map(PartitionId::events).chain([PartitionId::dead_letters(0)])
 }

@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use anyhow::ensure;
 use fanfare_catalog::View;
+use fanfare_node::Node;
 use fanfare_partition::{Counters, DeliveryState, Partition, Positions};
-
-use crate::node::SimulatedNode;
 
 /// The replicated state of one node: that of the catalog and of each partition.
 pub(crate) struct NodeState {
@@ -23,7 +22,7 @@ struct ReplicaState {
 }
 
 impl NodeState {
-    pub(crate) fn of(node: &SimulatedNode) -> Self {
+    pub(crate) fn of(node: &Node) -> Self {
         let partitions = node.directory.all_local().iter().map(ReplicaState::of).collect();
         Self { catalog: node.catalog.view(), partitions }
     }

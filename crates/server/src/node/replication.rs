@@ -3,7 +3,6 @@
 use std::io;
 
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio_util::context::TokioContext;
 
 use crate::config::Config;
 
@@ -17,9 +16,9 @@ impl ReplicationRuntime {
         (!config.cluster.initial_peers.is_empty()).then(build).transpose().map(Self)
     }
 
-    /// The tasks, timers and sockets that `opening` makes belong to this runtime.
-    pub(super) fn enter<F: Future>(&self, opening: F) -> TokioContext<F> {
-        TokioContext::new(opening, self.0.as_ref().map_or_else(Handle::current, |own| own.handle().clone()))
+    /// Returns the dedicated runtime, or the current one in a single-node deployment.
+    pub(super) fn handle(&self) -> Handle {
+        self.0.as_ref().map_or_else(Handle::current, |own| own.handle().clone())
     }
 }
 

@@ -10,6 +10,7 @@ use fanfare_proto::v1::{
 };
 use fanfare_testkit::Authority;
 use tempfile::TempDir;
+use tokio::time::timeout;
 
 use super::*;
 use crate::{config::ByteSize, first_key};
@@ -31,7 +32,7 @@ fn small(folder: &Path) -> Config {
     config
 }
 
-async fn start(folder: &Path, certified_by: Option<&Authority>) -> Node {
+async fn start(folder: &Path, certified_by: Option<&Authority>) -> Server {
     let mut config = small(folder);
     if let Some(authority) = certified_by {
         let pem = authority.sign("localhost");
@@ -40,7 +41,7 @@ async fn start(folder: &Path, certified_by: Option<&Authority>) -> Node {
         fs::write(&config.listen.tls.certificate, pem.certificate).unwrap();
         fs::write(&config.listen.tls.private_key, pem.private_key).unwrap();
     }
-    Node::start(config, EgressPolicy::default()).await.unwrap()
+    Server::start(config, EgressPolicy::default()).await.unwrap()
 }
 
 fn data(number: u32) -> Vec<u8> {
@@ -121,9 +122,9 @@ fn a_cluster_commits_while_the_runtime_of_its_clients_and_sinks_stands_still() {
         config.listen.peers = addresses[index];
         config.cluster.address = addresses[index].to_string();
         config.cluster.initial_peers = addresses.map(|address| address.to_string()).into();
-        Box::pin(Node::start(config, EgressPolicy::default())).await.unwrap()
+        Box::pin(Server::start(config, EgressPolicy::default())).await.unwrap()
     };
-    let nodes: [Node; 3] = serving.block_on(async { tokio::join!(start(0), start(1), start(2)) }).into();
+    let nodes: [Server; 3] = serving.block_on(async { tokio::join!(start(0), start(1), start(2)) }).into();
     for (number, node) in (0..).zip(&nodes) {
         let append = async || {
             let mut batch = RecordBatchBuilder::new(AccountId::from_bytes([1; 16]), 1);
@@ -133,6 +134,6 @@ fn a_cluster_commits_while_the_runtime_of_its_clients_and_sinks_stands_still() {
         };
         calling.block_on(fanfare_testkit::eventually("a commit", DEADLINE, append)).unwrap();
     }
-    let [first, second, third] = nodes.map(Node::shutdown);
+    let [first, second, third] = nodes.map(Server::shutdown);
     serving.block_on(async { tokio::join!(first, second, third) });
 }

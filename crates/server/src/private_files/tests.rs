@@ -27,7 +27,7 @@ use super::*;
 use crate::{
     config::{ByteSize, Config},
     first_key,
-    node::Node,
+    node::Server,
 };
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ impl Write for Lines {
     }
 }
 
-async fn start(data_dir: &Path) -> Node {
+async fn start(data_dir: &Path) -> Server {
     let mut config = Config::default();
     config.node.data_dir = data_dir.to_owned();
     config.listen.grpc = ([127, 0, 0, 1], 0).into();
@@ -62,7 +62,7 @@ async fn start(data_dir: &Path) -> Node {
     config.storage.pool_segments_max = 1;
     config.publish.partitions = 1;
     let egress = EgressPolicy { allow_http: true, allow_loopback: true, ..EgressPolicy::default() };
-    Node::start(config, egress).await.unwrap()
+    Server::start(config, egress).await.unwrap()
 }
 
 fn sink(destination: &str, signing_secret: String) -> Sink {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Injector, MENDED_WITHIN, leads, leads_events};
 use crate::{
-    cluster::{member::Member, observer::partitions},
+    cluster::member::Member,
     disk::{Losses, Moment, SEGMENTS},
     node::PARTITIONS,
     receiver::Mood,
@@ -99,9 +99,9 @@ pub(super) async fn restart_in_turn(injector: &Injector<'_>) -> anyhow::Result<b
 pub(super) async fn crash_between(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let cluster = injector.cluster;
     let dice = &cluster.world.dice;
-    let chosen = partitions()
-        .nth(usize::try_from(dice.below(4)).expect("a few"))
-        .unwrap_or_else(|| PartitionId::dead_letters(0));
+    // The activity partitions are not candidates, because they receive writes even while clients are quiet.
+    let index = u16::try_from(dice.below(4)).expect("a small number");
+    let chosen = if index < PARTITIONS { PartitionId::events(index) } else { PartitionId::dead_letters(0) };
     let Some(leader) = cluster.members.iter().position(|member| leads(member, chosen)) else {
         return Ok(false);
     };
