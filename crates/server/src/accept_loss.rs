@@ -7,7 +7,7 @@ use fanfare_log::Store;
 use fanfare_model::{PartitionId, Stream};
 use fanfare_partition::{DamageReport, DamagedRange, accept_loss, survey_damage};
 
-use crate::{serve, stopped_node};
+use crate::{config::load::configuration, stopped_node};
 
 /// Work on the logs of a node that is stopped.
 #[derive(Debug, clap::Args)]
@@ -67,7 +67,7 @@ pub(crate) async fn run(command: LogCommand) -> anyhow::Result<()> {
 
 impl AcceptLossArguments {
     fn run(self) -> anyhow::Result<()> {
-        let config = serve::configuration(self.config.as_deref(), self.data_dir, None)?;
+        let config = configuration(self.config.as_deref(), self.data_dir, None)?;
         let store = stopped_node::open(&config)?;
         let done = repair(&store, self.partition, self.yes);
         store.close();

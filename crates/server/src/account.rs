@@ -7,9 +7,10 @@ use anyhow::Context;
 use fanfare_cli::Format;
 
 use crate::{
+    config::load::configuration,
     data_directory, first_key,
     operator_key::{self, MadeKey},
-    serve, terminal,
+    terminal,
 };
 
 /// Account commands of an operator.
@@ -54,7 +55,7 @@ pub(crate) struct OperatorKeyCommand {
 /// # Errors
 /// If the configuration is wrong, the file is not there, or it cannot be removed.
 pub(crate) fn print_first_key(command: FirstKeyCommand, format: Format) -> anyhow::Result<()> {
-    let config = serve::configuration(command.config.as_deref(), command.data_dir, None)?;
+    let config = configuration(command.config.as_deref(), command.data_dir, None)?;
     let file = config.node.data_dir.join(first_key::FILE);
     let key = first_key::read(&file)?;
     let line = match format {
@@ -74,7 +75,7 @@ pub(crate) fn print_first_key(command: FirstKeyCommand, format: Format) -> anyho
 /// If the configuration is wrong, there is no data directory, or the node does not answer or refuses.
 pub(crate) async fn make_operator_key(command: OperatorKeyCommand, format: Format) -> anyhow::Result<()> {
     let OperatorKeyCommand { account, config, data_dir } = command;
-    let config = serve::configuration(config.as_deref(), data_dir, None)?;
+    let config = configuration(config.as_deref(), data_dir, None)?;
     let directory = &config.node.data_dir;
     data_directory::check_owner(directory)?;
     let made = operator_key::ask(directory, account).await?;

@@ -6,7 +6,8 @@
 mod activity;
 mod cluster;
 mod encryption;
-mod load;
+mod error;
+pub(crate) mod load;
 mod optional_address;
 mod proxy;
 mod streams;
@@ -26,8 +27,9 @@ use fanfare_tls::CertificateFiles;
 use serde::{Deserialize, Serialize};
 
 use activity::ActivityConfig;
-pub(crate) use cluster::{ClusterConfig, PeerTlsMode};
-pub(crate) use load::{ConfigError, load};
+use cluster::ClusterConfig;
+pub(crate) use cluster::PeerTlsMode;
+use error::ConfigError;
 pub(crate) use optional_address::OptionalAddress;
 use proxy::ProxyConfig;
 pub(crate) use units::{ByteSize, Span};

@@ -30,13 +30,10 @@ use crate::{
     telemetry, terminal,
 };
 use cluster::DevCluster;
-use console::{Console, Greeting, SavedContext};
+use console::{CONTEXT, Console, Greeting, SavedContext};
 use receiver::DevReceiver;
 pub(crate) use receiver_command::{ReceiverCommand, run as run_receiver};
 use sample::SampleLoad;
-
-/// The client's context that this command writes, and no other.
-const CONTEXT: &str = "dev";
 
 /// Starts a node to try things out: no configuration, loopback only.
 #[derive(Debug, clap::Args)]

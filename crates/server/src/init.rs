@@ -12,9 +12,9 @@ use fanfare_node::open_catalog;
 use fanfare_raft::Host;
 
 use crate::{
-    config::Config,
+    config::{Config, load::configuration},
     data_directory::{self, Contents},
-    first_key, private_files, serve, store, terminal,
+    first_key, private_files, store, terminal,
 };
 
 /// Found a single node: its data directory, its identity, its first account and key
@@ -48,7 +48,7 @@ struct Founded {
 /// # Errors
 /// If the configuration is wrong, the directory is not empty, or it cannot be written.
 pub(crate) async fn run(command: InitCommand, format: Format) -> anyhow::Result<()> {
-    let config = serve::configuration(command.config.as_deref(), command.data_dir, None)?;
+    let config = configuration(command.config.as_deref(), command.data_dir, None)?;
     anyhow::ensure!(
         config.cluster.initial_peers.is_empty(),
         "cluster.initial_peers names the first nodes of a cluster: start `fanfare serve` on each of them, which founds it"

@@ -8,7 +8,7 @@ use std::{
 use crate::{
     admin::AdminPort,
     command_line::version,
-    config::{self, Config},
+    config::load::configuration,
     data_directory, first_key, hangup,
     node::{Server, certificate},
     original::DeliveryStart,
@@ -108,21 +108,4 @@ async fn make_first_key(node: &Server, data_dir: &Path) -> anyhow::Result<()> {
         );
     }
     Ok(())
-}
-
-/// The configuration as file, environment and command line make it.
-///
-/// # Errors
-/// If it is wrong.
-pub(crate) fn configuration(
-    file: Option<&Path>,
-    data_dir: Option<PathBuf>,
-    listen: Option<SocketAddr>,
-) -> anyhow::Result<Config> {
-    let overrides = [
-        data_dir.map(|path| ("FANFARE_NODE__DATA_DIR".to_owned(), path.display().to_string())),
-        listen.map(|address| ("FANFARE_LISTEN__GRPC".to_owned(), address.to_string())),
-    ];
-    let settings = std::env::vars().chain(overrides.into_iter().flatten());
-    Ok(config::load(file, settings)?)
 }

@@ -3,7 +3,7 @@
 use fanfare_activity::AttemptBudget;
 use serde::{Deserialize, Serialize};
 
-use super::{ByteSize, Span};
+use super::units::{ByteSize, Span};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -1,12 +1,12 @@
 //! The cluster that the node belongs to.
 
-use std::path::PathBuf;
+use std::{net::SocketAddr, path::PathBuf};
 
 use fanfare_cluster::{Founders, FoundersError};
 use fanfare_tls::CertificateFiles;
 use serde::{Deserialize, Serialize};
 
-use super::{ByteSize, Config, ConfigError};
+use super::{error::ConfigError, units::ByteSize};
 
 /// Without `initial_peers` the node is alone.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -74,8 +74,9 @@ impl ClusterConfig {
         Founders::new(&self.address, &self.initial_peers).map(Some)
     }
 
-    pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
-        let Self { initial_peers, address, allow_plaintext, catch_up_bytes, tls } = &config.cluster;
+    /// Validates this section. `listen_peers` is the value of `listen.peers`.
+    pub(super) fn check(&self, listen_peers: SocketAddr) -> Result<(), ConfigError> {
+        let Self { initial_peers, address, allow_plaintext, catch_up_bytes, tls } = self;
         let refuse = |key, value: String, problem| Err(ConfigError::Value { key, value, problem });
         if *catch_up_bytes < ByteSize::mib(1) {
             return refuse("cluster.catch_up_bytes", catch_up_bytes.to_string(), "must be at least 1MiB");
@@ -88,7 +89,7 @@ impl ClusterConfig {
                 return refuse("cluster.initial_peers", peer.clone(), "must be written HOST:PORT");
             }
         }
-        if let Err(error) = config.cluster.founders() {
+        if let Err(error) = self.founders() {
             let (origin, problem) = ("cluster.initial_peers".to_owned(), error.to_string());
             return Err(ConfigError::Parse { origin, problem });
         }
@@ -96,11 +97,11 @@ impl ClusterConfig {
             let problem = "has no effect without cluster.initial_peers: list this node and its peers there";
             return refuse("cluster.address", address.clone(), problem);
         }
-        let is_open = tls.mode != PeerTlsMode::Strict && !config.listen.peers.ip().is_loopback();
+        let is_open = tls.mode != PeerTlsMode::Strict && !listen_peers.ip().is_loopback();
         if !initial_peers.is_empty() && is_open && !allow_plaintext {
             let problem = "events and secrets could cross the network in clear: set cluster.tls.mode = \"strict\" with \
                            certificates of one authority, or cluster.allow_plaintext = true in a network of their own";
-            return refuse("listen.peers", config.listen.peers.to_string(), problem);
+            return refuse("listen.peers", listen_peers.to_string(), problem);
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::{env, fs, path::Path};
 
 use fanfare_catalog::EncryptionKeys;
 
-use super::ConfigError;
+use super::error::ConfigError;
 
 /// Holds the lines of the file, separated by commas.
 const VARIABLE: &str = "FANFARE_ENCRYPTION_KEYS";

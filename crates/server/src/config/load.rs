@@ -1,34 +1,39 @@
 //! From text to a checked configuration. The only place that reads the environment for it.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
 
 use fanfare_delivery::DeliveryOptions;
 use fanfare_edge::CONNECTION_BYTES_MIN;
 use http::Uri;
 use toml::{Table, Value};
 
-use super::{ClusterConfig, Config, Span};
+use super::{Config, error::ConfigError, units::Span};
 
-/// Reasons why a configuration is refused. The text names the key and the remedy.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ConfigError {
-    #[error("read the configuration file {path}")]
-    Read {
-        path: String,
-        #[source]
-        source: std::io::Error,
-    },
-    #[error("{origin}: {problem}")]
-    Parse { origin: String, problem: String },
-    #[error("{key} = {value}: {problem}")]
-    Value { key: &'static str, value: String, problem: &'static str },
+/// Loads the configuration from `file` and the process environment, then applies the `--data-dir` and `--listen` flags.
+///
+/// # Errors
+/// As [`load`].
+pub(crate) fn configuration(
+    file: Option<&Path>,
+    data_dir: Option<PathBuf>,
+    listen: Option<SocketAddr>,
+) -> Result<Config, ConfigError> {
+    let overrides = [
+        data_dir.map(|path| ("FANFARE_NODE__DATA_DIR".to_owned(), path.display().to_string())),
+        listen.map(|address| ("FANFARE_LISTEN__GRPC".to_owned(), address.to_string())),
+    ];
+    load(file, std::env::vars().chain(overrides.into_iter().flatten()))
 }
 
 /// Reads defaults, then `file`, then the `FANFARE_SECTION__KEY` pairs of `environment`.
 ///
 /// # Errors
 /// On an unreadable file, an unknown key, a value of the wrong form, or values that contradict each other.
-pub(crate) fn load(
+pub(super) fn load(
     file: Option<&Path>,
     environment: impl Iterator<Item = (String, String)>,
 ) -> Result<Config, ConfigError> {
@@ -102,7 +107,7 @@ fn with_suggestion(message: &str) -> String {
 
 fn check(config: &Config) -> Result<(), ConfigError> {
     check_listen(config)?;
-    ClusterConfig::check(config)?;
+    config.cluster.check(config.listen.peers)?;
     if !(1..=1024).contains(&config.publish.partitions) {
         return refuse("publish.partitions", config.publish.partitions.to_string(), "must be 1 to 1024");
     }

@@ -6,7 +6,7 @@ use fanfare_model::Secret;
 use fanfare_sinks::EgressProxy;
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::load::ConfigError;
+use super::error::ConfigError;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -2,7 +2,7 @@ use std::{collections::BTreeSet, io::Write};
 
 use toml::{Table, Value};
 
-use super::*;
+use super::{load::load, *};
 
 const EXAMPLE: &str = include_str!("../../../../deploy/config.example.toml");
 

@@ -17,13 +17,14 @@ use tokio::{
 };
 
 use super::{
-    CONTEXT,
     cluster::{DevCluster, typed_numbers},
     receiver::{DevReceiver, ReceivedEvent},
     sample::{EVENT_TYPE, SampleLoad},
 };
 use crate::terminal::print;
 
+/// The name of the client context that dev mode writes.
+pub(super) const CONTEXT: &str = "dev";
 /// Publish times kept to tell the delivery latency; an older one is only missing from the line.
 const REMEMBERED_MAX: usize = 10_000;
 
