@@ -1,30 +1,19 @@
-//! Sizes and durations as people write them: `64MiB`, `4h`, `50ms`.
+//! Sizes and durations in the configuration, such as `64MiB`, `4h` and `50ms`.
 
-use std::{fmt, str::FromStr, time::Duration};
+use std::{fmt, time::Duration};
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use jiff::{SpanRelativeTo, fmt::friendly::SpanPrinter};
+use serde::{Deserialize, Serialize};
 
-/// Reasons why a text is no quantity of the expected unit.
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{found:?} is not a {quantity}: write a whole number and one of {units}, such as {example}")]
-pub(crate) struct UnitError {
-    quantity: &'static str,
-    units: &'static str,
-    example: &'static str,
-    found: String,
-}
-
-/// A number of bytes. Binary units only, so that `MiB` never means two things.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// A number of bytes. `KiB`, `MiB` and `GiB` are powers of 1024; `kB`, `MB` and `GB` are powers of 1000.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
 pub(crate) struct ByteSize(pub u64);
 
-/// A span of time, in whole milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// A duration in whole milliseconds. A day is 24 hours.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
 pub(crate) struct Span(pub Duration);
-
-const SIZES: &[(&str, u64)] = &[("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
-const SPANS_MS: &[(&str, u64)] =
-    &[("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
 impl ByteSize {
     pub(crate) const fn mib(count: u64) -> Self {
@@ -60,100 +49,93 @@ impl Span {
     }
 }
 
-fn parse(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let digits = text.find(|character: char| !character.is_ascii_digit())?;
-    let (number, unit) = text.split_at(digits);
-    let (_, factor) = units.iter().find(|(name, _)| *name == unit.trim())?;
-    number.parse::<u64>().ok()?.checked_mul(*factor)
-}
+impl TryFrom<String> for ByteSize {
+    type Error = String;
 
-fn format(value: u64, units: &[(&str, u64)], f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let fits = |factor: u64| value != 0 && value.is_multiple_of(factor);
-    let (name, factor) = units.iter().find(|(_, factor)| fits(*factor)).unwrap_or(&units[units.len() - 1]);
-    write!(f, "{}{name}", value / factor)
-}
-
-impl FromStr for ByteSize {
-    type Err = UnitError;
-
-    fn from_str(text: &str) -> Result<Self, UnitError> {
-        let error = || UnitError {
-            quantity: "size",
-            units: "B, KiB, MiB, GiB",
-            example: "64MiB",
-            found: text.to_owned(),
-        };
-        parse(text, SIZES).map(Self).ok_or_else(error)
+    fn try_from(text: String) -> Result<Self, String> {
+        // The parser saturates on overflow.
+        let size = text.parse::<bytesize::ByteSize>().ok().filter(|size| size.0 < u64::MAX);
+        size.map(|size| Self(size.0)).ok_or_else(|| {
+            format!("{text:?} is not a size: write a number and a unit (B, KiB, MiB, GiB), such as 64MiB")
+        })
     }
 }
 
-impl FromStr for Span {
-    type Err = UnitError;
+impl TryFrom<String> for Span {
+    type Error = String;
 
-    fn from_str(text: &str) -> Result<Self, UnitError> {
-        let error = || UnitError {
-            quantity: "duration",
-            units: "ms, s, m, h, d",
-            example: "4h",
-            found: text.to_owned(),
+    fn try_from(text: String) -> Result<Self, String> {
+        let parse = || {
+            let span: jiff::Span = text.parse().ok()?;
+            let duration =
+                Duration::try_from(span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?).ok()?;
+            duration.subsec_nanos().is_multiple_of(1_000_000).then_some(Self(duration))
         };
-        parse(text, SPANS_MS).map(Duration::from_millis).map(Self).ok_or_else(error)
+        parse().ok_or_else(|| {
+            format!(
+                "{text:?} is not a duration: write a whole number and a unit (ms, s, m, h, d), such as 4h"
+            )
+        })
     }
 }
 
+/// Prints the exact size. `bytesize` rounds, so its output could not be read back.
 impl fmt::Display for ByteSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        format(self.0, SIZES, f)
+        let exponent = if self.0 == 0 { 0 } else { (self.0.trailing_zeros() / 10).min(3) };
+        write!(f, "{}{}", self.0 >> (10 * exponent), ["B", "KiB", "MiB", "GiB"][exponent as usize])
     }
 }
 
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        format(self.as_millis(), SPANS_MS, f)
+        f.write_str(&SpanPrinter::new().unsigned_duration_to_string(&self.0))
     }
 }
 
-macro_rules! as_text {
-    ($name:ident) => {
-        impl Serialize for $name {
-            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                serializer.collect_str(self)
-            }
-        }
-
-        impl<'de> Deserialize<'de> for $name {
-            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
-            }
-        }
-    };
+impl From<ByteSize> for String {
+    fn from(size: ByteSize) -> Self {
+        size.to_string()
+    }
 }
 
-as_text!(ByteSize);
-as_text!(Span);
+impl From<Span> for String {
+    fn from(span: Span) -> Self {
+        span.to_string()
+    }
+}
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn quantities_survive_text_and_name_their_units_when_wrong() {
+    fn sizes_round_trip_and_errors_show_an_example() {
+        let parse = |text: &str| ByteSize::try_from(text.to_owned());
         for (text, bytes) in
-            [("0B", 0), ("1KiB", 1024), ("64MiB", 64 << 20), ("3GiB", 3 << 30), ("1000B", 1000)]
+            [("0B", 0), ("1KiB", 1024), ("64MiB", 64 << 20), ("2048GiB", 2 << 40), ("1000B", 1000)]
         {
-            assert_eq!(text.parse(), Ok(ByteSize(bytes)));
+            assert_eq!(parse(text), Ok(ByteSize(bytes)));
             assert_eq!(ByteSize(bytes).to_string(), text);
         }
-        for (text, millis) in
-            [("50ms", 50), ("15s", 15_000), ("10m", 600_000), ("4h", 14_400_000), ("7d", 604_800_000)]
-        {
-            assert_eq!(text.parse(), Ok(Span::millis(millis)));
+        assert_eq!(parse("64MB"), Ok(ByteSize(64_000_000)));
+        for invalid in ["", "MiB", "64 apples", "-1MiB", "99999999999GiB"] {
+            let error = parse(invalid).unwrap_err();
+            assert!(error.contains("such as 64MiB"), "{error}");
+        }
+    }
+
+    #[test]
+    fn durations_round_trip_and_errors_show_an_example() {
+        let parse = |text: &str| Span::try_from(text.to_owned());
+        for (text, millis) in [("0s", 0), ("50ms", 50), ("1m 15s", 75_000), ("4h", 14_400_000)] {
+            assert_eq!(parse(text), Ok(Span::millis(millis)));
             assert_eq!(Span::millis(millis).to_string(), text);
         }
-        for wrong in ["", "64", "64MB", "MiB", "-1MiB", "1.5MiB", "99999999999GiB"] {
-            let error = wrong.parse::<ByteSize>().unwrap_err().to_string();
-            assert!(error.contains("64MiB"), "{error}");
+        assert_eq!(parse("7d"), Ok(Span::seconds(7 * 86_400)));
+        for invalid in ["", "4", "-4h", "500us", "1 month"] {
+            let error = parse(invalid).unwrap_err();
+            assert!(error.contains("such as 4h"), "{error}");
         }
-        assert!("4 hours".parse::<Span>().is_err());
     }
 }
