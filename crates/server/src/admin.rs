@@ -12,20 +12,14 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Context;
-use bytes::Bytes;
-use http::{
-    Method, Request, Response, StatusCode,
-    header::{ALLOW, CONTENT_TYPE, HeaderValue},
+use axum::{
+    Router,
+    extract::{RawQuery, State},
+    response::IntoResponse,
+    routing::{MethodRouter, get},
 };
-use http_body_util::Full;
-use hyper::{server::conn::http1, service::service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::{
-    net::{TcpListener, TcpStream},
-    sync::Semaphore,
-    time::{sleep, timeout},
-};
+use http::{StatusCode, header::CONTENT_TYPE};
+use tokio::net::TcpListener;
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::TaskTracker,
@@ -33,14 +27,12 @@ use tokio_util::{
 
 use self::probes::{Probe, Report};
 pub(crate) use self::{metrics::MetricSources, probes::Vitals};
+use crate::http_server::HttpServer;
 
 /// Further connections wait until one of these ends.
 const CONNECTIONS_MAX: usize = 64;
 /// A connection carries one request, and is closed after this time whatever its client does.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-const HEAD_BYTES_MAX: usize = 16 << 10;
-/// Until the next try when the operating system gives no connection, for lack of file descriptors say.
-const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 const PATHS: &str = "there are /metrics, and /livez, /readyz and /startupz, each with ?verbose\n";
 
 /// The open port; it closes when this is dropped.
@@ -72,8 +64,13 @@ impl AdminPort {
         };
         let address = listener.as_ref().map(TcpListener::local_addr).transpose()?;
         if let Some(listener) = listener {
-            let tasks = TaskTracker::new();
-            tasks.spawn(stop.clone().run_until_cancelled_owned(serve(listener, node.clone(), tasks.clone())));
+            let server = HttpServer {
+                name: "admin",
+                router: router(node.clone()),
+                connections_max: CONNECTIONS_MAX,
+                single_request_timeout: Some(CONNECTION_TIMEOUT),
+            };
+            server.spawn(listener, &TaskTracker::new(), stop.clone());
         }
         Ok(Self { address, node, _stop: stop.drop_guard() })
     }
@@ -105,68 +102,28 @@ async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
     })
 }
 
-async fn serve(listener: TcpListener, node: Arc<ObservedNode>, tasks: TaskTracker) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    loop {
-        let place = places.clone().acquire_owned().await.expect("the semaphore is never closed");
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                let node = node.clone();
-                tasks.spawn(async move {
-                    if let Err(error) = serve_connection(stream, &node).await {
-                        tracing::debug!(error = %format!("{error:#}"), "a connection to the admin port failed");
-                    }
-                    drop(place);
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "failed to accept a connection to the admin port; trying again");
-                sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
+fn router(node: Arc<ObservedNode>) -> Router {
+    Router::new()
+        .route("/livez", probe(Probe::Live))
+        .route("/readyz", probe(Probe::Ready))
+        .route("/startupz", probe(Probe::Started))
+        .route("/metrics", get(scrape))
+        .fallback((StatusCode::NOT_FOUND, PATHS))
+        .with_state(node)
 }
 
-async fn serve_connection(stream: TcpStream, node: &ObservedNode) -> anyhow::Result<()> {
-    let service =
-        service_fn(|request| std::future::ready(Ok::<_, std::convert::Infallible>(answer(&request, node))));
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .keep_alive(false)
-        .max_buf_size(HEAD_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), service);
-    Ok(timeout(CONNECTION_TIMEOUT, connection).await.context("no whole request in time")??)
+fn probe(probe: Probe) -> MethodRouter<Arc<ObservedNode>> {
+    get(move |State(node): State<Arc<ObservedNode>>, RawQuery(query): RawQuery| async move {
+        let report = Report::new(probe, node.vitals.get());
+        let status = if report.is_passed() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        let query = query.unwrap_or_default();
+        let is_verbose = query.split('&').any(|parameter| parameter.split('=').next() == Some("verbose"));
+        (status, if is_verbose { report.verbose() } else { report.line() })
+    })
 }
 
-fn answer<B>(request: &Request<B>, node: &ObservedNode) -> Response<Full<Bytes>> {
-    if ![Method::GET, Method::HEAD].contains(request.method()) {
-        let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, "the admin port answers GET\n".to_owned());
-        refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-        return refused;
-    }
-    let probe = match request.uri().path() {
-        "/livez" => Probe::Live,
-        "/readyz" => Probe::Ready,
-        "/startupz" => Probe::Started,
-        "/metrics" => {
-            let mut answer = text(StatusCode::OK, metrics::scrape(node.metrics.get()));
-            answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(exposition::CONTENT_TYPE));
-            return answer;
-        }
-        _ => return text(StatusCode::NOT_FOUND, PATHS.to_owned()),
-    };
-    let report = Report::new(probe, node.vitals.get());
-    let status = if report.is_passed() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let mut parameters = request.uri().query().unwrap_or_default().split('&');
-    let is_verbose = parameters.any(|parameter| parameter.split('=').next() == Some("verbose"));
-    text(status, if is_verbose { report.verbose() } else { report.line() })
-}
-
-fn text(status: StatusCode, body: String) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(Bytes::from(body)));
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    response
+async fn scrape(State(node): State<Arc<ObservedNode>>) -> impl IntoResponse {
+    ([(CONTENT_TYPE, exposition::CONTENT_TYPE)], metrics::scrape(node.metrics.get()))
 }
 
 #[cfg(test)]

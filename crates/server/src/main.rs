@@ -12,6 +12,7 @@ mod disk_watch;
 mod examples;
 mod first_key;
 mod hangup;
+mod http_server;
 mod init;
 mod membership;
 mod node;

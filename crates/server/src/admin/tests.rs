@@ -5,6 +5,7 @@ use fanfare_log::{DiskFileSystem, Store, StoreOptions};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
     sync::watch,
 };
 
