@@ -3,6 +3,14 @@
 //! A node never founds itself by serving. A volume that is not mounted or a path with a typo looks like an empty
 //! directory, and a new broker in its place would answer every client that its key is not valid.
 
+pub(crate) mod first_key;
+pub(crate) mod operator_key;
+pub(crate) mod original;
+pub(crate) mod private_files;
+mod secret_file;
+pub(crate) mod stopped_node;
+pub(crate) mod store;
+
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use anyhow::{Context, ensure};

@@ -23,11 +23,9 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     config::{ByteSize, Config, LogFormat, TelemetryConfig},
-    data_directory, first_key,
-    node::Server,
-    original, private_files,
-    shutdown::StopSignals,
-    telemetry, terminal,
+    data_directory::{self, first_key, original, private_files},
+    process::{shutdown::StopSignals, telemetry, terminal},
+    server::Server,
 };
 use cluster::DevCluster;
 use console::{CONTEXT, Console, Greeting, SavedContext};
@@ -188,7 +186,8 @@ fn config(command: &DevCommand, data_dir: &Path) -> Config {
     config.activity.attempt_retention_bytes = ByteSize::mib(256);
     config.activity.retention_bytes = ByteSize::mib(256);
     config.storage.pool_segments_max = 4;
-    let log = format!("warn,{},fanfare::shutdown=info,fanfare_node::drain=info", fanfare_raft::LOG_FILTER);
+    let log =
+        format!("warn,{},fanfare::process::shutdown=info,fanfare_node::drain=info", fanfare_raft::LOG_FILTER);
     config.telemetry = TelemetryConfig { log, log_format: LogFormat::Text };
     config
 }

@@ -1,40 +1,27 @@
 //! `fanfare`: the broker and its client in one program.
 
-mod accept_loss;
-mod account;
 mod admin;
-mod command_line;
+mod commands;
 mod config;
 mod data_directory;
-mod descriptors;
 mod dev;
-mod disk_watch;
-mod examples;
-mod first_key;
-mod hangup;
 mod http_server;
-mod init;
-mod membership;
-mod node;
-mod operator_key;
-mod original;
-mod private_files;
-mod readiness;
-mod schema_comparison;
-mod secret_file;
-mod serve;
-mod shutdown;
-mod stopped_node;
-mod store;
-mod telemetry;
-mod terminal;
+mod process;
+mod server;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
-
-use account::AccountSubcommand;
 use mimalloc::MiMalloc;
+
+use self::{
+    commands::{
+        accept_loss,
+        account::{self, AccountSubcommand},
+        command_line, init, serve,
+    },
+    process::{schema_comparison, terminal, version},
+};
 
 /// A delivery allocates dozens of times, mostly on one thread and freed on another.
 #[global_allocator]
@@ -42,7 +29,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 
 /// A self-hosted event-streaming broker: publish events, deliver them to sinks, lose none.
 #[derive(Debug, Parser)]
-#[command(name = "fanfare", version = command_line::version())]
+#[command(name = "fanfare", version = version())]
 struct Arguments {
     #[command(subcommand)]
     command: Command,

@@ -14,7 +14,7 @@ use fanfare_raft::Host;
 use fanfare_tls::NodeCertificate;
 
 use super::exposition::Exposition;
-use crate::command_line::version;
+use crate::process::version;
 
 /// Subscriptions with series of their own, the first by their ids; the others share one.
 const SUBSCRIPTIONS_MAX: usize = 500;

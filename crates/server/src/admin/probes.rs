@@ -7,7 +7,7 @@ use fanfare_log::Store;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::disk_watch::STALLED_MAX;
+use crate::process::disk_watch::STALLED_MAX;
 
 /// The parts of a started node that the probes look at.
 #[derive(Clone)]

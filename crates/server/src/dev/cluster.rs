@@ -18,7 +18,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::first_key;
+use crate::data_directory::first_key;
 
 /// Distance of the ports of two nodes.
 const PORTS_APART: u16 = 100;

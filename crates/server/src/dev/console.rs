@@ -21,7 +21,7 @@ use super::{
     receiver::{DevReceiver, ReceivedEvent},
     sample::{EVENT_TYPE, SampleLoad},
 };
-use crate::terminal::print;
+use crate::process::terminal::print;
 
 /// The name of the client context that dev mode writes.
 pub(super) const CONTEXT: &str = "dev";

@@ -10,7 +10,7 @@ use super::{
     console::clock,
     receiver::{DevReceiver, ReceivedEvent},
 };
-use crate::{shutdown::StopSignals, terminal};
+use crate::process::{shutdown::StopSignals, terminal};
 
 /// Start the receiver of `fanfare dev` alone: it prints the events that sinks send to it, and fails when it is told to
 ///

@@ -2,7 +2,10 @@
 
 use fanfare_log::Store;
 
-use crate::{config::Config, data_directory, private_files, store};
+use crate::{
+    config::Config,
+    data_directory::{self, private_files, store},
+};
 
 /// Opens the data directory that the configuration names, as its owner.
 ///

@@ -8,9 +8,11 @@ use fanfare_cli::Format;
 
 use crate::{
     config::load::configuration,
-    data_directory, first_key,
-    operator_key::{self, MadeKey},
-    terminal,
+    data_directory::{
+        self, first_key,
+        operator_key::{self, MadeKey},
+    },
+    process::terminal,
 };
 
 /// Account commands of an operator.

@@ -6,7 +6,7 @@ use anyhow::Context;
 use fanfare_environment::Environment;
 use fanfare_log::{DiskFileSystem, Fatal, OpenError, Store};
 
-use crate::{config::Config, terminal};
+use crate::{config::Config, process::terminal};
 
 /// Exit code of a process whose disk failed a write or a sync, or answers none any more. Nothing is acknowledged after that; a restart
 /// reads back what is really there.

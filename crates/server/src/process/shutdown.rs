@@ -4,7 +4,7 @@ use std::{future::Future, process};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::hangup::hangups;
+use crate::process::hangup::hangups;
 
 /// SIGINT and SIGTERM, caught from here on: none is missed between two waits.
 pub(crate) struct StopSignals {

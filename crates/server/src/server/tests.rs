@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 use super::*;
-use crate::{config::ByteSize, first_key};
+use crate::{config::ByteSize, data_directory::first_key};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const EVENT_BYTES: usize = 400 << 10;

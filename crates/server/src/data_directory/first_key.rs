@@ -10,7 +10,7 @@ use fanfare_catalog::{Account, Catalog, NewKey, Role};
 use fanfare_environment::Environment;
 use fanfare_model::Secret;
 
-use crate::secret_file;
+use crate::data_directory::secret_file;
 
 /// File of the first account's key, in the data directory.
 pub(crate) const FILE: &str = "first-key";

@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context, ensure};
 
-use crate::secret_file;
+use crate::data_directory::secret_file;
 
 const IDENTITY: &str = "identity";
 /// Anything in it but the facts of the identity makes the directory a copy.

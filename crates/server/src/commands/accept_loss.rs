@@ -7,7 +7,7 @@ use fanfare_log::Store;
 use fanfare_model::{PartitionId, Stream};
 use fanfare_partition::{DamageReport, DamagedRange, accept_loss, survey_damage};
 
-use crate::{config::load::configuration, stopped_node};
+use crate::{config::load::configuration, data_directory::stopped_node};
 
 /// Work on the logs of a node that is stopped.
 #[derive(Debug, clap::Args)]

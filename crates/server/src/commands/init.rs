@@ -13,8 +13,8 @@ use fanfare_raft::Host;
 
 use crate::{
     config::{Config, load::configuration},
-    data_directory::{self, Contents},
-    first_key, private_files, store, terminal,
+    data_directory::{self, Contents, first_key, private_files, store},
+    process::terminal,
 };
 
 /// Found a single node: its data directory, its identity, its first account and key

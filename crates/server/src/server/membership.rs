@@ -14,8 +14,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     config::{Config, PeerTlsMode},
-    data_directory::{self, Contents},
-    store,
+    data_directory::{self, Contents, store},
 };
 
 /// Kept in the data directory since all founders were members of its cluster. Holds the list of them.
@@ -142,7 +141,7 @@ fn peer_tls(config: &Config, certificate: Arc<NodeCertificate>) -> anyhow::Resul
 ///
 /// # Errors
 /// If it is one, or its files cannot be read.
-pub(crate) fn check_alone(store: &Store) -> anyhow::Result<()> {
+fn check_alone(store: &Store) -> anyhow::Result<()> {
     let Some((_, list)) = store.load_file(FOUNDED)? else { return Ok(()) };
     bail!(
         "the data directory is that of a member of a cluster: give cluster.initial_peers and cluster.address as they were, \

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::secret_file;
+use crate::data_directory::secret_file;
 
 const REQUEST: &str = "operator-key-request";
 const ANSWER: &str = "operator-key-answer";
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
     use crate::{
         config::{ByteSize, Config},
-        node::Server,
+        server::Server,
     };
 
     #[tokio::test]

@@ -26,8 +26,8 @@ use tracing::level_filters::LevelFilter;
 use super::*;
 use crate::{
     config::{ByteSize, Config},
-    first_key,
-    node::Server,
+    data_directory::first_key,
+    server::Server,
 };
 
 const DEADLINE: Duration = Duration::from_secs(60);

@@ -7,14 +7,10 @@ use std::{
 
 use crate::{
     admin::AdminPort,
-    command_line::version,
     config::load::configuration,
-    data_directory, first_key, hangup,
-    node::{Server, certificate},
-    original::DeliveryStart,
-    private_files,
-    shutdown::StopSignals,
-    telemetry, terminal,
+    data_directory::{self, first_key, original::DeliveryStart, private_files},
+    process::{hangup, shutdown::StopSignals, telemetry, terminal, version},
+    server::{Server, certificate},
 };
 
 /// Starts the node that `fanfare init` founded.

@@ -1,5 +1,7 @@
 //! Runs a node in this process: joins its cluster, starts it, and serves its public port.
 
+mod membership;
+mod readiness;
 mod replication;
 
 use std::{io, net::SocketAddr, process, sync::Arc};
@@ -17,18 +19,16 @@ use fanfare_tls::NodeCertificate;
 use tokio::{net::TcpListener, sync::watch};
 use tokio_util::{context::TokioContext, sync::CancellationToken};
 
-use self::replication::ReplicationRuntime;
+use self::{membership::Membership, readiness::ReadinessProbe, replication::ReplicationRuntime};
 use crate::{
     admin::{MetricSources, Vitals},
     config::Config,
-    descriptors, disk_watch,
-    membership::Membership,
-    operator_key::KeyMaker,
-    original::{self, DeliveryStart},
-    readiness::{self, ReadinessProbe},
-    schema_comparison,
-    store::EXIT_DISK_FAILED,
-    terminal,
+    data_directory::{
+        operator_key::KeyMaker,
+        original::{self, DeliveryStart},
+        store::EXIT_DISK_FAILED,
+    },
+    process::{descriptors, disk_watch, schema_comparison, terminal},
 };
 
 /// Exit code of a process that can no longer accept connections.

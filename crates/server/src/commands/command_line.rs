@@ -1,21 +1,10 @@
 //! The command line of the program, and options that a command would take without heeding them.
 
-use std::{env, ffi::OsString, process::ExitCode, sync::LazyLock};
+use std::{env, ffi::OsString, process::ExitCode};
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches, error::ErrorKind, parser::ValueSource};
 
-use crate::{Arguments, examples};
-
-/// Version, and the commit if the build was told one by `FANFARE_COMMIT`.
-pub(crate) fn version() -> &'static str {
-    static VERSION: LazyLock<String> = LazyLock::new(|| {
-        let version = env!("CARGO_PKG_VERSION");
-        option_env!("FANFARE_COMMIT")
-            .filter(|commit| !commit.is_empty())
-            .map_or_else(|| version.to_owned(), |commit| format!("{version} ({commit})"))
-    });
-    &VERSION
-}
+use crate::{Arguments, commands::examples};
 
 /// The arguments of this process; the exit code, if there is nothing to run.
 pub(crate) fn parse() -> Result<Arguments, ExitCode> {
