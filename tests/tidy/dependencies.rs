@@ -38,7 +38,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("edge", &["control", "ingest", "proto", "api"]),
     ("client", &["proto"]),
     ("testkit", &["client", "proto"]),
-    ("cli", &["client", "proto", "api"]),
+    ("bench", &["client", "proto"]),
+    ("cli", &["bench", "client", "proto", "api"]),
     (
         "server",
         &[

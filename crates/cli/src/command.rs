@@ -83,7 +83,7 @@ pub enum NodeCommand {
     Account(account::AccountCommand),
     /// Measure a node under load
     #[command(subcommand)]
-    Bench(bench::BenchCommand),
+    Bench(fanfare_bench::BenchCommand),
 }
 
 /// Runs one command to its end. Errors are printed to stderr, the last line being what to do next.

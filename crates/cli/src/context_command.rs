@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::{
     context::{self, Context, ContextError, check_name},
     failure::Failure,
-    output::{Output, OutputFields, OutputRecord, json_text},
+    output::{Output, OutputRecord},
     session::GlobalOptions,
     terminal::say,
 };
@@ -65,12 +65,22 @@ struct ShownContext {
     addr: String,
     /// Whole, or its beginning.
     key: String,
+    ca: Option<String>,
+    file: String,
 }
 
 impl ShownContext {
-    fn new(name: &str, current: Option<&str>, context: &Context) -> Self {
+    fn new(file: &Path, name: &str, current: Option<&str>, context: &Context) -> Self {
         let key = context.key.as_deref().map(masked).unwrap_or_default();
-        Self { name: name.to_owned(), selected: current == Some(name), addr: context.addr.clone(), key }
+        let ca = context.ca.as_ref().map(|path| path.display().to_string());
+        Self {
+            name: name.to_owned(),
+            selected: current == Some(name),
+            addr: context.addr.clone(),
+            key,
+            ca,
+            file: file.display().to_string(),
+        }
     }
 }
 
@@ -97,10 +107,10 @@ pub(crate) fn run(command: ContextCommand, global: &GlobalOptions, output: Outpu
 fn list(path: &Path, output: Output) -> Result<(), Failure> {
     let saved = context::read(path).map_err(|error| Failure::from_context(&error))?;
     let current = saved.current.as_deref();
-    let shown = saved.contexts.iter().map(|(name, context)| ShownContext::new(name, current, context));
+    let shown = saved.contexts.iter().map(|(name, context)| ShownContext::new(path, name, current, context));
     let shown: Vec<_> = shown.collect();
     if output.is_json() {
-        return shown.iter().try_for_each(|context| output.line(&json_text(context)));
+        return shown.iter().try_for_each(|context| output.object(context));
     }
     output.table(&shown)
 }
@@ -122,16 +132,11 @@ fn show(path: &Path, arguments: &ShowContextArguments, output: Output) -> Result
         Failure::usage("no context is selected", "name one, or select one with `fanfare context use NAME`")
     })?;
     let context = saved.named(&name).map_err(|error| Failure::from_context(&error))?;
-    let mut shown = ShownContext::new(&name, saved.current.as_deref(), context);
+    let mut shown = ShownContext::new(path, &name, saved.current.as_deref(), context);
     if let Some(key) = context.key.clone().filter(|_| arguments.reveal) {
         shown.key = key;
     }
-    let ca = context.ca.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
-    let fields = OutputFields::new()
-        .with("name", &shown.name)
-        .with("selected", &shown.selected)
-        .with("addr", &shown.addr);
-    output.fields(fields.with("key", &shown.key).with("ca", &ca).with("file", &path.display().to_string()))
+    output.object(&shown)
 }
 
 fn add(path: &Path, arguments: AddContextArguments, global: &GlobalOptions) -> Result<(), Failure> {

@@ -6,7 +6,6 @@ use tonic_health::pb::{
 
 use crate::{
     failure::{Exit, Failure},
-    output::OutputFields,
     session::Session,
 };
 
@@ -25,5 +24,5 @@ pub(crate) async fn run(session: &Session) -> Result<(), Failure> {
             "its log says why, and when it takes them again",
         ));
     }
-    session.output.fields(OutputFields::new().with("status", status.as_str_name()))
+    session.output.object(&serde_json::json!({ "status": status.as_str_name() }))
 }

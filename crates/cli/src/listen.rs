@@ -31,7 +31,7 @@ use crate::{
     context,
     event::check_types,
     failure::{Exit, Failure},
-    output::{Output, OutputFields},
+    output::Output,
     session::Session,
     signature::{Secret, message_id},
     start::StartArgument,
@@ -131,15 +131,14 @@ async fn show(
     let answer = forwarder.forward(&message_id(&event.source, &event.id), body).await;
     let elapsed_ms = (started.elapsed().as_secs_f64() * 10_000.0).round() / 10.0;
     if output.is_json() {
-        return output.fields(
-            OutputFields::new()
-                .with("time", &Timestamp::now().to_string())
-                .with("type", &event.r#type)
-                .with("id", &event.id)
-                .with("status", &answer.as_ref().ok())
-                .with("error", &answer.as_ref().err())
-                .with("ms", &elapsed_ms),
-        );
+        return output.object(&serde_json::json!({
+            "time": Timestamp::now().to_string(),
+            "type": event.r#type,
+            "id": event.id,
+            "status": answer.as_ref().ok(),
+            "error": answer.as_ref().err(),
+            "ms": elapsed_ms,
+        }));
     }
     let answer = answer.map_or_else(|error| error, |status| status.to_string());
     output.line(&format!("{}  {}  {}  {answer}  {elapsed_ms:.1} ms", clock(), event.r#type, event.id))

@@ -13,8 +13,8 @@ use fanfare_api::{
     reflect::{DynamicMessage, EnumDescriptor, ReflectMessage},
 };
 use jiff::Timestamp;
-use serde::{Serialize, Serializer};
-use serde_json::value::{RawValue, to_raw_value};
+use serde::Serialize;
+use serde_json::value::RawValue;
 
 use crate::{
     age::time_with_age,
@@ -28,32 +28,6 @@ pub(crate) trait OutputRecord {
     const COLUMNS: &'static [&'static str];
     /// Returns one cell for each column.
     fn row(&self) -> Vec<String>;
-}
-
-/// An ordered JSON object, for output that is not an API message.
-#[derive(Debug, Default)]
-pub(crate) struct OutputFields(Vec<(&'static str, Box<RawValue>)>);
-
-impl OutputFields {
-    pub(crate) fn new() -> Self {
-        Self::default()
-    }
-
-    pub(crate) fn with(mut self, name: &'static str, value: &(impl Serialize + ?Sized)) -> Self {
-        self.0.push((name, to_raw_value(value).expect("names are text and nothing else can fail")));
-        self
-    }
-
-    pub(crate) fn and(mut self, other: Self) -> Self {
-        self.0.extend(other.0);
-        self
-    }
-}
-
-impl Serialize for OutputFields {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().map(|(name, value)| (name, value)))
-    }
 }
 
 /// Stdout in the chosen format.
@@ -84,12 +58,12 @@ impl Output {
     }
 
     /// Writes an object that is not an API message, in the same way as [`Self::record`].
-    pub(crate) fn fields(self, fields: OutputFields) -> Result<(), Failure> {
+    pub(crate) fn object(self, object: &impl Serialize) -> Result<(), Failure> {
+        let json = json_text(object);
         if self.is_json() {
-            return self.line(&json_text(&fields));
+            return self.line(&json);
         }
-        let now = Timestamp::now();
-        self.rows(fields.0.iter().flat_map(|(name, value)| field_rows(name, value, now)).collect())
+        self.rows(object_rows(&json, Timestamp::now()))
     }
 
     /// Writes messages as a table, or as one JSON object per line.
@@ -149,6 +123,16 @@ fn aligned(rows: &[Vec<String>]) -> Vec<String> {
             cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
         })
         .collect()
+}
+
+/// Returns a name and a value for each non-empty member of a JSON object, in document order.
+fn object_rows(json: &str, now: Timestamp) -> Vec<Vec<String>> {
+    let members: BTreeMap<String, &RawValue> =
+        serde_json::from_str(json).expect("the value is a JSON object");
+    let mut members = Vec::from_iter(members);
+    // The values borrow from `json`, so their addresses give the original order.
+    members.sort_by_key(|(_, value)| value.get().as_ptr());
+    members.iter().flat_map(|(name, value)| field_rows(name, value, now)).collect()
 }
 
 /// Returns a name and a value for each non-empty field in the JSON form of `message`. Nested messages are flattened.
@@ -259,30 +243,17 @@ mod tests {
     }
 
     #[test]
-    fn fields_keep_their_order_and_their_numbers() {
-        let raw = RawValue::from_string("{\"b\": 1.50, \"a\": 2}".to_owned()).unwrap();
-        let fields = OutputFields::new()
-            .with("z", "x\"y")
-            .with("a", &u64::MAX)
-            .and(OutputFields::new().with("data", &raw));
-        let expected = r#"{"z":"x\"y","a":18446744073709551615,"data":{"b": 1.50, "a": 2}}"#;
-        assert_eq!(json_text(&fields), expected);
-    }
-
-    #[test]
-    fn people_get_no_json_for_a_nested_object_or_a_list_and_an_age_with_each_time() {
-        let webhook = OutputFields::new().with("destination", "https://x.test/").with("method", "");
-        let fields = OutputFields::new()
-            .with("webhook", &webhook)
-            .with("types", &["a", "b"])
-            .with("selectors", &[OutputFields::new().with("type", "a").with("version", &2)])
-            .with("count", &u64::MAX)
-            .with("certificate", "-----BEGIN\nMII\n-----END\n")
-            .with("description", "")
-            .with("createTime", "2026-01-31T12:00:00.123456Z");
-        let now = "2026-01-31T12:01:30Z".parse().unwrap();
-        let rows: Vec<_> =
-            fields.0.iter().flat_map(|(name, value)| field_rows(name, value, now)).flatten().collect();
+    fn an_object_is_flattened_in_document_order() {
+        let json = r#"{
+            "webhook": {"destination": "https://x.test/", "method": ""},
+            "types": ["a", "b"],
+            "selectors": [{"type": "a", "version": 2}],
+            "count": 18446744073709551615,
+            "certificate": "-----BEGIN\nMII\n-----END\n",
+            "description": "",
+            "createTime": "2026-01-31T12:00:00.123456Z"
+        }"#;
+        let rows = object_rows(json, "2026-01-31T12:01:30Z".parse().unwrap());
         let expected = [
             ["webhook.destination", "https://x.test/"],
             ["types", "a, b"],
@@ -291,6 +262,6 @@ mod tests {
             ["certificate", "-----BEGIN (and 2 more lines)"],
             ["createTime", "2026-01-31T12:00:00Z (1m 29s ago)"],
         ];
-        assert_eq!(rows, expected.concat());
+        assert_eq!(rows, expected);
     }
 }

@@ -98,18 +98,23 @@ impl Session {
     }
 
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
-        self.connect_as(self.connection.key.clone()).await
+        Client::connect(self.options()?).await.map_err(Failure::from_connect)
     }
 
-    pub(crate) async fn connect_as(&self, key: Option<String>) -> Result<Client, Failure> {
-        let SavedConnection { addr, ca, .. } = &self.connection;
+    /// Returns the client options, after reading the CA file if there is one.
+    pub(crate) fn options(&self) -> Result<Options, Failure> {
+        let SavedConnection { addr, ca, key, .. } = &self.connection;
         let ca_pem = ca.as_ref().map(|path| {
             fs::read_to_string(path).map_err(|error| {
-                let message = format!("read the certificate authorities {}: {error}", path.display());
-                Failure::usage(message, "name a PEM file with --ca or FANFARE_CA")
+                let message = format!("cannot read CA file {}: {error}", path.display());
+                Failure::usage(message, "pass a PEM file with --ca or FANFARE_CA")
             })
         });
-        let options = Options { addr: addr.clone(), ca_pem: ca_pem.transpose()?, key, timeout: self.timeout };
-        Client::connect(options).await.map_err(Failure::from_connect)
+        Ok(Options {
+            addr: addr.clone(),
+            ca_pem: ca_pem.transpose()?,
+            key: key.clone(),
+            timeout: self.timeout,
+        })
     }
 }

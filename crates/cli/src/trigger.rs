@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn samples_are_valid_against_their_schemas() {
         for schema in [
-            include_str!("bench/payload.schema.json").parse().unwrap(),
+            fanfare_bench::PAYLOAD_SCHEMA.parse().unwrap(),
             json!({ "type": "string", "pattern": "^(SM|MM)[0-9a-f]{32}-\\d+$" }),
             json!({ "type": "array", "minItems": 2, "items": { "type": "integer", "exclusiveMinimum": 9 } }),
             json!({ "type": "object", "properties": { "next": { "$ref": "#" } } }),

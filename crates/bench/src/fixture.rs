@@ -1,19 +1,14 @@
 //! Catalog objects of a run: created before the run, removed after it. Objects that existed before stay.
 
-use fanfare_client::Client;
+use fanfare_client::{Client, Options};
 use fanfare_proto::v1::{self, sink::Kind};
 use tonic::{Code, Status};
 
-use super::payload;
-use crate::{
-    failure::{Exit, Failure},
-    session::Session,
-    terminal::say,
-};
+use crate::{Error, payload, say};
 
 /// Things a run created, in the order of creation.
 #[derive(Debug)]
-pub(super) struct Fixture {
+pub(crate) struct Fixture {
     client: Client,
     created: Vec<Created>,
 }
@@ -28,16 +23,16 @@ enum Created {
 }
 
 impl Fixture {
-    pub(super) fn new(client: Client) -> Self {
+    pub(crate) fn new(client: Client) -> Self {
         Self { client, created: Vec::new() }
     }
 
     /// Measures, or as much of it as comes before an interruption, and removes what that has made.
-    pub(super) async fn around<T>(
-        session: &Session,
-        measure: impl AsyncFnOnce(&mut Self) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        let mut fixture = Self::new(session.connect().await?);
+    pub(crate) async fn around<T>(
+        options: &Options,
+        measure: impl AsyncFnOnce(&mut Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut fixture = Self::new(Client::connect(options.clone()).await?);
         let measured = tokio::select! {
             biased;
             _ = tokio::signal::ctrl_c() => Err(interrupted()),
@@ -48,30 +43,30 @@ impl Fixture {
     }
 
     /// Makes an account, and gives a client with an admin's key. The account's objects are removed with the account.
-    pub(super) async fn account(&mut self, name: String) -> Result<Client, Failure> {
+    pub(crate) async fn account(&mut self, name: String) -> Result<Client, Error> {
         let (attempted, client) = ("create account", &self.client);
-        let failed = |status| Failure::from_status(attempted, &status);
+        let failed = |status| Error::request(attempted, &status);
         let account = Some(v1::Account { name, ..v1::Account::default() });
         let request = client.request(v1::CreateAccountRequest { account, request_id: Client::request_id() });
         let created = client.accounts().create_account(request).await.map_err(failed)?.into_inner();
-        let account_id = created.account.ok_or_else(|| Failure::incomplete(attempted))?.id;
+        let account_id = created.account.ok_or_else(|| Error::incomplete(attempted))?.id;
         self.created.push(Created::Account(account_id.clone()));
         let api_key = Some(v1::ApiKey { role: v1::Role::Admin.into(), account_id, ..v1::ApiKey::default() });
         let request = client.request(v1::CreateApiKeyRequest { api_key, request_id: Client::request_id() });
         let created = client.api_keys().create_api_key(request).await.map_err(failed)?.into_inner();
-        client.with_key(&created.secret).map_err(|_| Failure::incomplete(attempted))
+        client.with_key(&created.secret).map_err(|_| Error::incomplete(attempted))
     }
 
     /// Leaves everything in place that was created so far.
-    pub(super) fn leave(&mut self) {
+    pub(crate) fn leave(&mut self) {
         self.created.clear();
     }
 
     /// The payload's schema.
-    pub(super) async fn schema(&mut self, id: &str) -> Result<(), Failure> {
+    pub(crate) async fn schema(&mut self, id: &str) -> Result<(), Error> {
         let schema = v1::Schema {
             id: id.to_owned(),
-            description: "made by fanfare bench".to_owned(),
+            description: "Created by fanfare bench".to_owned(),
             document: payload::SCHEMA.to_owned(),
             ..v1::Schema::default()
         };
@@ -81,10 +76,10 @@ impl Fixture {
         self.keep("create schema", created, response.map(drop))
     }
 
-    pub(super) async fn event_type(&mut self, name: &str, schema_id: &str) -> Result<(), Failure> {
+    pub(crate) async fn event_type(&mut self, name: &str, schema_id: &str) -> Result<(), Error> {
         let event_type = v1::EventType {
             name: name.to_owned(),
-            description: "made by fanfare bench".to_owned(),
+            description: "Created by fanfare bench".to_owned(),
             schema_id: schema_id.to_owned(),
             ..v1::EventType::default()
         };
@@ -95,17 +90,17 @@ impl Fixture {
     }
 
     /// A webhook sink for `url` and a subscription of the event type to it; gives the subscription's id.
-    pub(super) async fn subscription(
+    pub(crate) async fn subscription(
         &mut self,
         event_type: &str,
         url: &str,
         batch: bool,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, Error> {
         let sink_id = self.sink(url, batch).await?;
         self.subscribe(event_type, sink_id).await
     }
 
-    pub(super) async fn sink(&mut self, url: &str, batch: bool) -> Result<String, Failure> {
+    pub(crate) async fn sink(&mut self, url: &str, batch: bool) -> Result<String, Error> {
         let webhook = v1::WebhookSink {
             destination: url.to_owned(),
             batch_events: batch,
@@ -115,13 +110,13 @@ impl Fixture {
         let request =
             self.client.request(v1::CreateSinkRequest { sink: Some(sink), request_id: Client::request_id() });
         let response = self.client.sinks().create_sink(request).await;
-        let response = response.map_err(|status| Failure::from_status("create sink", &status))?.into_inner();
-        let sink_id = response.sink.ok_or_else(|| Failure::incomplete("create sink"))?.id;
+        let response = response.map_err(|status| Error::request("create sink", &status))?.into_inner();
+        let sink_id = response.sink.ok_or_else(|| Error::incomplete("create sink"))?.id;
         self.created.push(Created::Sink(sink_id.clone()));
         Ok(sink_id)
     }
 
-    pub(super) async fn subscribe(&mut self, event_type: &str, sink_id: String) -> Result<String, Failure> {
+    pub(crate) async fn subscribe(&mut self, event_type: &str, sink_id: String) -> Result<String, Error> {
         let version = Some(v1::selector::Version::AsPublished(()));
         let selectors = vec![v1::Selector { r#type: event_type.to_owned(), version }];
         let subscription = v1::Subscription { sink_id, selectors, ..v1::Subscription::default() };
@@ -131,40 +126,35 @@ impl Fixture {
         };
         let response = self.client.subscriptions().create_subscription(self.client.request(request)).await;
         let attempted = "create subscription";
-        let response = response.map_err(|status| Failure::from_status(attempted, &status))?.into_inner();
-        let id = response.subscription.ok_or_else(|| Failure::incomplete(attempted))?.id;
+        let response = response.map_err(|status| Error::request(attempted, &status))?.into_inner();
+        let id = response.subscription.ok_or_else(|| Error::incomplete(attempted))?.id;
         self.created.push(Created::Subscription(id.clone()));
         Ok(id)
     }
 
     /// Removes what was created, newest first; says what could not be removed.
-    pub(super) async fn remove(self) {
+    pub(crate) async fn remove(self) {
         for created in self.created.into_iter().rev() {
             let removed = remove(&self.client, &created).await;
             if let Err(status) = removed {
-                say(&format!("left behind: {created:?}: {}", status.message()));
+                say(&format!("could not delete {created:?}: {:?}", status.message()));
             }
         }
     }
 
-    fn keep(
-        &mut self,
-        attempted: &str,
-        created: Created,
-        response: Result<(), Status>,
-    ) -> Result<(), Failure> {
+    fn keep(&mut self, attempted: &str, created: Created, response: Result<(), Status>) -> Result<(), Error> {
         match response {
             Ok(()) => self.created.push(created),
             Err(status) if status.code() == Code::AlreadyExists => {}
-            Err(status) => return Err(Failure::from_status(attempted, &status)),
+            Err(status) => return Err(Error::request(attempted, &status)),
         }
         Ok(())
     }
 }
 
 /// The end of a run that Ctrl-C ended.
-pub(super) fn interrupted() -> Failure {
-    Failure::new(Exit::Failed, "interrupted", "run it again; what it had created is removed")
+pub(crate) fn interrupted() -> Error {
+    Error::failed("interrupted", "")
 }
 
 async fn remove(client: &Client, created: &Created) -> Result<(), Status> {

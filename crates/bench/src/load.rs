@@ -9,35 +9,32 @@ use fanfare_client::Client;
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{
+use crate::{
+    Error, Report,
     event_pool::EventPool,
     ledger::DeliveryLedger,
     pacer::{self, Timetable},
     producer::{Producer, ProducerPlan, Schedule, Tally},
 };
-use crate::{
-    failure::{Exit, Failure},
-    output::OutputFields,
-};
 
 /// Amount and rate of a load.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Load {
+pub(crate) struct Load {
     /// Events per request.
-    pub(super) batch: u32,
+    pub(crate) batch: u32,
     /// Requests a producer of the closed loop may have unanswered.
-    pub(super) in_flight: usize,
+    pub(crate) in_flight: usize,
     /// Events per second of all producers; without it the loop is closed.
-    pub(super) rate: Option<u32>,
-    pub(super) warmup: Duration,
-    pub(super) measured: Duration,
+    pub(crate) rate: Option<u32>,
+    pub(crate) warmup: Duration,
+    pub(crate) measured: Duration,
     /// Most events of all producers.
-    pub(super) events_max: u64,
+    pub(crate) events_max: u64,
 }
 
 impl Load {
     /// Requests that the run makes at most.
-    pub(super) fn requests(&self) -> u64 {
+    pub(crate) fn requests(&self) -> u64 {
         let by_count = self.events_max / u64::from(self.batch);
         match self.rate {
             None => by_count,
@@ -49,41 +46,41 @@ impl Load {
         }
     }
 
-    pub(super) fn mode(&self) -> &'static str {
+    pub(crate) fn mode(&self) -> &'static str {
         if self.rate.is_some() { "open" } else { "closed" }
     }
 }
 
 /// Signals between a load and its observers.
 #[derive(Clone, Debug)]
-pub(super) struct Signals {
+pub(crate) struct Signals {
     /// From when on it is measured, set when it begins.
-    pub(super) started: watch::Sender<Option<Instant>>,
+    pub(crate) started: watch::Sender<Option<Instant>>,
     /// Ends it before its time.
-    pub(super) stop: CancellationToken,
+    pub(crate) stop: CancellationToken,
 }
 
 impl Signals {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { started: watch::Sender::new(None), stop: CancellationToken::new() }
     }
 }
 
 /// Figures of a load.
 #[derive(Debug)]
-pub(super) struct LoadResult {
-    pub(super) tally: Tally,
+pub(crate) struct LoadResult {
+    pub(crate) tally: Tally,
     /// The time that `tally.measured` was counted in.
-    pub(super) span: Duration,
+    pub(crate) span: Duration,
 }
 
 impl LoadResult {
-    pub(super) fn events_per_second(&self) -> f64 {
+    pub(crate) fn events_per_second(&self) -> f64 {
         rounded(self.tally.measured as f64 / self.span.as_secs_f64().max(1e-9))
     }
 
-    pub(super) fn errors(&self) -> OutputFields {
-        OutputFields::new()
+    pub(crate) fn errors(&self) -> Report {
+        Report::new()
             .with("committed", &self.tally.committed)
             .with("duplicates", &self.tally.duplicates)
             .with("unsent", &self.tally.unsent)
@@ -91,22 +88,22 @@ impl LoadResult {
     }
 }
 
-pub(super) fn rounded(value: f64) -> f64 {
+pub(crate) fn rounded(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }
 
 /// Runs one producer per client. The ledger, if given, holds as many events as the load sends.
-pub(super) async fn drive(
+pub(crate) async fn drive(
     clients: &[Client],
     load: Load,
     pool: Arc<EventPool>,
     ledger: Option<Arc<DeliveryLedger>>,
     signals: &Signals,
-) -> Result<LoadResult, Failure> {
+) -> Result<LoadResult, Error> {
     let mut producers = Vec::with_capacity(clients.len());
     for client in clients {
         let producer = Producer::open(client).await;
-        producers.push(producer.map_err(|status| Failure::from_status("open publish stream", &status))?);
+        producers.push(producer.map_err(|status| Error::request("open publish stream", &status))?);
     }
     let begin = Instant::now();
     let measure_from = begin + load.warmup;
@@ -133,7 +130,7 @@ pub(super) async fn drive(
     for producer in running {
         let measured = producer.await;
         tally.add(measured.map_err(|error| {
-            Failure::new(Exit::Failed, format!("a producer stopped: {error}"), "report this as a bug")
+            Error::failed(format!("a producer stopped: {error}"), "report this as a bug")
         })?);
     }
     let span = Instant::now().min(plan.end).saturating_duration_since(measure_from);

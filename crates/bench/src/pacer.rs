@@ -16,14 +16,14 @@ const TICK_MIN: Duration = Duration::from_micros(100);
 
 /// Due time of each request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Timetable {
-    pub(super) started: Instant,
-    pub(super) requests_per_second: f64,
-    pub(super) requests: u64,
+pub(crate) struct Timetable {
+    pub(crate) started: Instant,
+    pub(crate) requests_per_second: f64,
+    pub(crate) requests: u64,
 }
 
 impl Timetable {
-    pub(super) fn due_at(&self, request: u64) -> Instant {
+    pub(crate) fn due_at(&self, request: u64) -> Instant {
         self.started + Duration::from_secs_f64(request as f64 / self.requests_per_second)
     }
 
@@ -40,7 +40,7 @@ impl Timetable {
 }
 
 /// Runs on `tasks` until every request is due or nobody listens.
-pub(super) fn start(timetable: Timetable, tasks: &TaskTracker) -> watch::Receiver<u64> {
+pub(crate) fn start(timetable: Timetable, tasks: &TaskTracker) -> watch::Receiver<u64> {
     let (announce, due) = watch::channel(0);
     tasks.spawn_blocking(move || {
         while !announce.is_closed() {

@@ -1,71 +1,72 @@
 //! `fanfare bench publish`: how fast a node commits events.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use clap::Args;
-use fanfare_client::Client;
+use fanfare_client::{Client, Options};
+use tokio::{fs::File, io::AsyncReadExt};
 
-use super::{
+use crate::{
+    Error, Outcome, Report,
     event_pool::EventPool,
     fixture::{self, Fixture},
     load::{self, Load, LoadResult, Signals},
     payload,
     producer::REQUESTS_IN_FLIGHT_MAX,
-};
-use crate::{
-    failure::{Exit, Failure},
-    output::OutputFields,
-    publish::read_file,
-    session::Session,
-    terminal::say,
+    say, with_progress,
 };
 
 const EVENT_TYPE: &str = "dev.fanfare.bench";
 const CHECKED_EVENT_TYPE: &str = "dev.fanfare.bench.checked";
+const KEYS_FILE_BYTES_MAX: u64 = 4 << 20;
 const SCHEMA_ID: &str = "Fanfare.Bench";
 
 #[derive(Args, Debug)]
 pub struct BenchPublishArguments {
-    /// Producers, each with a publish stream of its own
+    /// Number of producers, each with its own publish stream
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
     producers: u32,
-    /// Requests a producer has unanswered (closed loop)
+    /// Requests that each producer keeps in flight when --rate is not set
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=REQUESTS_IN_FLIGHT_MAX as i64))]
     in_flight: u32,
     /// Events per request
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     batch: u32,
-    /// Events per second of all producers (open loop): latency counts from when an event was due
+    /// Publish at a fixed total rate; latency is measured from each event's scheduled time [default: as fast as possible]
     #[arg(long, value_name = "PER-SECOND", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Length of the JSON payload
+    /// Size of each event's JSON payload
     #[arg(long, default_value_t = 1024,
         value_parser = clap::value_parser!(u32).range(i64::from(payload::SIZE_BYTES_MIN)..=i64::from(payload::SIZE_BYTES_MAX)))]
     size_bytes: u32,
-    /// Partition keys
+    /// Number of distinct partition keys
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     keys: u32,
-    /// Measure for so long
+    /// How long to measure
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     seconds: u32,
-    /// Run so long before measuring
+    /// How long to run before measuring
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(0..=600))]
     warmup_seconds: u32,
-    /// End after so many events, warm-up included
+    /// Stop after this many events, including the warm-up
     #[arg(long, value_name = "EVENTS", default_value_t = 1_000_000_000)]
     count: u64,
-    /// Connections that the producers share
+    /// Number of connections, shared by all producers
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=256))]
     connections: u32,
-    /// API keys, one per line, that the producers use in turn
+    /// File with one API key per line; the keys are assigned to producers round-robin
     #[arg(long, value_name = "FILE")]
     keys_file: Option<PathBuf>,
-    /// Have the node validate each event against the payload's JSON Schema
+    /// Validate each event against the payload's JSON Schema
     #[arg(long)]
     schema: bool,
-    /// Print that JSON Schema and end
+    /// Print the payload's JSON Schema and exit
     #[arg(long)]
-    print_schema: bool,
+    pub print_schema: bool,
 }
 
 impl BenchPublishArguments {
@@ -81,12 +82,9 @@ impl BenchPublishArguments {
     }
 }
 
-pub(super) async fn run(arguments: BenchPublishArguments, session: &Session) -> Result<(), Failure> {
-    if arguments.print_schema {
-        return session.output.text(payload::SCHEMA);
-    }
-    let accounts = accounts(&arguments, session).await?;
-    let clients = connect(&arguments, &accounts, session).await?;
+pub(crate) async fn run(arguments: BenchPublishArguments, options: &Options) -> Result<Outcome, Error> {
+    let accounts = accounts(&arguments, options).await?;
+    let clients = connect(&arguments, &accounts, options).await?;
     let mut fixtures = Vec::new();
     let outcome = tokio::select! {
         biased;
@@ -97,16 +95,12 @@ pub(super) async fn run(arguments: BenchPublishArguments, session: &Session) -> 
         fixture.remove().await;
     }
     let outcome = outcome?;
-    session.output.fields(report(&arguments, accounts.len(), &outcome))?;
-    if outcome.tally.committed == 0 {
+    let failure = (outcome.tally.committed == 0).then(|| {
         let reasons = outcome.tally.errors.keys().cloned().collect::<Vec<_>>().join("; ");
-        return Err(Failure::new(
-            Exit::Failed,
-            format!("nothing was committed: {reasons}"),
-            "publish one event to see the whole error: fanfare publish TYPE '{}'",
-        ));
-    }
-    Ok(())
+        let hint = "publish a single event to see the full error: fanfare publish TYPE '{}'";
+        Error::failed(format!("no events were committed: {reasons}"), hint)
+    });
+    Ok(Outcome { report: report(&arguments, accounts.len(), &outcome), failure })
 }
 
 async fn measure(
@@ -114,7 +108,7 @@ async fn measure(
     clients: &[Client],
     accounts: usize,
     fixtures: &mut Vec<Fixture>,
-) -> Result<LoadResult, Failure> {
+) -> Result<LoadResult, Error> {
     let event_type = if arguments.schema { CHECKED_EVENT_TYPE } else { EVENT_TYPE };
     for client in clients.iter().take(accounts) {
         fixtures.push(Fixture::new(client.clone()));
@@ -124,26 +118,33 @@ async fn measure(
         }
         fixture.event_type(event_type, if arguments.schema { SCHEMA_ID } else { "" }).await?;
     }
-    say(&format!("warming up {} s, then measuring {} s", arguments.warmup_seconds, arguments.seconds));
+    say(&format!("warming up for {}s, then measuring for {}s", arguments.warmup_seconds, arguments.seconds));
     let pool = EventPool::generate(&[event_type], arguments.keys, arguments.size_bytes, &mut rand::rng());
-    load::drive(clients, arguments.load(), Arc::new(pool), None, &Signals::new()).await
+    let (load, signals, started) = (arguments.load(), Signals::new(), Instant::now());
+    let driving = load::drive(clients, load, Arc::new(pool), None, &signals);
+    with_progress((load.warmup + load.measured).as_secs(), || started.elapsed().as_secs(), driving).await
 }
 
 /// The keys of the accounts that publish; none is a node without keys.
 async fn accounts(
     arguments: &BenchPublishArguments,
-    session: &Session,
-) -> Result<Vec<Option<String>>, Failure> {
-    let Some(path) = &arguments.keys_file else { return Ok(vec![session.connection.key.clone()]) };
-    let text = read_file(path).await?;
+    options: &Options,
+) -> Result<Vec<Option<String>>, Error> {
+    let Some(path) = &arguments.keys_file else { return Ok(vec![options.key.clone()]) };
+    let mut text = String::new();
+    let read = async { File::open(path).await?.take(KEYS_FILE_BYTES_MAX).read_to_string(&mut text).await };
+    read.await.map_err(|error| Error::usage(format!("cannot read {}: {error}", path.display()), ""))?;
     let keys = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let mut keys: Vec<_> = keys.map(|key| Some(key.to_owned())).collect();
     if keys.is_empty() {
-        return Err(Failure::usage(format!("{} holds no key", path.display()), "write one API key per line"));
+        return Err(Error::usage(
+            format!("{} contains no API keys", path.display()),
+            "write one API key per line",
+        ));
     }
     if keys.len() > arguments.producers as usize {
         say(&format!(
-            "only the first {} of {} keys are used: one per producer",
+            "using only the first {} of {} keys, because each producer uses one key",
             arguments.producers,
             keys.len()
         ));
@@ -156,24 +157,24 @@ async fn accounts(
 async fn connect(
     arguments: &BenchPublishArguments,
     accounts: &[Option<String>],
-    session: &Session,
-) -> Result<Vec<Client>, Failure> {
+    options: &Options,
+) -> Result<Vec<Client>, Error> {
     let mut connections = Vec::new();
     for _ in 0..arguments.connections.min(arguments.producers) {
-        connections.push(session.connect().await?);
+        connections.push(Client::connect(options.clone()).await?);
     }
     let producers =
         connections.iter().cycle().zip(accounts.iter().cycle()).take(arguments.producers as usize);
     producers
         .map(|(connection, key)| match key {
-            Some(key) => connection.with_key(key).map_err(Failure::from_connect),
+            Some(key) => connection.with_key(key).map_err(Error::Connect),
             None => Ok(connection.clone()),
         })
         .collect()
 }
 
-fn report(arguments: &BenchPublishArguments, accounts: usize, outcome: &LoadResult) -> OutputFields {
-    OutputFields::new()
+fn report(arguments: &BenchPublishArguments, accounts: usize, outcome: &LoadResult) -> Report {
+    Report::new()
         .with("bench", "publish")
         .with("mode", arguments.load().mode())
         .with("producers", &arguments.producers)

@@ -5,10 +5,10 @@ use jiff::Timestamp;
 use rand::{Rng, RngExt};
 
 /// The JSON Schema of every payload.
-pub(super) const SCHEMA: &str = include_str!("payload.schema.json");
+pub const SCHEMA: &str = include_str!("payload.schema.json");
 /// The fields before the note fit into this.
-pub(super) const SIZE_BYTES_MIN: u32 = 640;
-pub(super) const SIZE_BYTES_MAX: u32 = 256 << 10;
+pub(crate) const SIZE_BYTES_MIN: u32 = 640;
+pub(crate) const SIZE_BYTES_MAX: u32 = 256 << 10;
 
 const STATUSES: [&str; 6] = ["placed", "paid", "packed", "shipped", "delivered", "returned"];
 const CURRENCIES: [&str; 5] = ["EUR", "INR", "JPY", "KES", "USD"];
@@ -21,7 +21,7 @@ const WORDS: &[u8] = b"abcdefghijklmnopqrstuvwxyz      ";
 const UNIX_SECONDS: std::ops::Range<i64> = 1_000_000_000..2_000_000_000;
 
 /// One order as JSON, exactly `size_bytes` long.
-pub(super) fn order(size_bytes: usize, rng: &mut impl Rng) -> String {
+pub(crate) fn order(size_bytes: usize, rng: &mut impl Rng) -> String {
     let mut json = format!(
         concat!(
             r#"{{"orderId":"ord_{:016x}","status":"{}","placedAt":"{}","totalCents":{},"currency":"{}","#,

@@ -5,7 +5,8 @@ use std::{
     time::Instant,
 };
 
-use super::{
+use crate::{
+    Error,
     event_pool::EventPool,
     ledger::{Balance, DeliveryLedger},
     load::{self, Load, LoadResult, Signals},
@@ -13,19 +14,17 @@ use super::{
 };
 use fanfare_client::Client;
 
-use crate::failure::Failure;
-
-pub(super) struct DeliveryRun {
+pub(crate) struct DeliveryRun {
     pool: Arc<EventPool>,
-    pub(super) ledger: Arc<DeliveryLedger>,
-    pub(super) signals: Signals,
+    pub(crate) ledger: Arc<DeliveryLedger>,
+    pub(crate) signals: Signals,
     account: Arc<ReceiverState>,
     receiver: Receiver,
 }
 
 impl DeliveryRun {
     /// Takes the events of `pool`, no more than `load` has, but those of the first `failing_keys` keys.
-    pub(super) async fn start(pool: EventPool, load: &Load, failing_keys: usize) -> Result<Self, Failure> {
+    pub(crate) async fn start(pool: EventPool, load: &Load, failing_keys: usize) -> Result<Self, Error> {
         let (pool, signals) = (Arc::new(pool), Signals::new());
         let events = load.requests() * u64::from(load.batch);
         let ledger = Arc::new(DeliveryLedger::new(events, Instant::now()));
@@ -38,24 +37,24 @@ impl DeliveryRun {
     }
 
     /// True while the receiver refuses every request.
-    pub(super) fn refuse(&self, refuses: bool) {
+    pub(crate) fn refuse(&self, refuses: bool) {
         self.account.refuses.store(refuses, Ordering::Release);
     }
 
     /// Requests that were refused for their keys.
-    pub(super) fn failed_requests(&self) -> u64 {
+    pub(crate) fn failed_requests(&self) -> u64 {
         self.account.failed_requests.load(Ordering::Acquire)
     }
 
-    pub(super) fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         self.receiver.url()
     }
 
-    pub(super) async fn drive(&self, clients: &[Client], load: Load) -> Result<LoadResult, Failure> {
+    pub(crate) async fn drive(&self, clients: &[Client], load: Load) -> Result<LoadResult, Error> {
         load::drive(clients, load, self.pool.clone(), Some(self.ledger.clone()), &self.signals).await
     }
 
-    pub(super) async fn finish(self) -> Balance {
+    pub(crate) async fn finish(self) -> Balance {
         self.receiver.stop().await;
         self.ledger.balance()
     }

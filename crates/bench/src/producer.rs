@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Status, Streaming, client::Grpc};
 use tonic_types::{RpcStatusExt, pb};
 
-use super::{
+use crate::{
     event_pool::{Batch, BatchCodec, EventPool},
     latency::Latencies,
     ledger::DeliveryLedger,
@@ -29,36 +29,36 @@ use super::{
 use fanfare_client::Client;
 
 /// Most requests without an answer in the open loop, unless the node's window is smaller.
-pub(super) const REQUESTS_IN_FLIGHT_MAX: usize = 4096;
+pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 4096;
 const METHOD: &str = "/fanfare.v1.PublisherService/PublishStream";
 /// Longest wait of a refused producer before its next request.
 const REFUSED_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// State shared by all producers of a run.
 #[derive(Debug)]
-pub(super) struct ProducerPlan {
-    pub(super) pool: Arc<EventPool>,
+pub(crate) struct ProducerPlan {
+    pub(crate) pool: Arc<EventPool>,
     /// Events per request.
-    pub(super) batch: u32,
+    pub(crate) batch: u32,
     /// Requests of all producers together.
-    pub(super) requests: u64,
+    pub(crate) requests: u64,
     /// Requests one producer may have unanswered.
-    pub(super) in_flight: usize,
+    pub(crate) in_flight: usize,
     /// Answers before it warm up.
-    pub(super) measure_from: Instant,
+    pub(crate) measure_from: Instant,
     /// Nothing is sent after it.
-    pub(super) end: Instant,
+    pub(crate) end: Instant,
     /// NextRequest request of the closed loop.
-    pub(super) next_request: AtomicU64,
+    pub(crate) next_request: AtomicU64,
     /// Nothing is sent after it either.
-    pub(super) stop: CancellationToken,
+    pub(crate) stop: CancellationToken,
     /// Ledger of sent events, for runs that compare it with the events that arrive.
-    pub(super) ledger: Option<Arc<DeliveryLedger>>,
+    pub(crate) ledger: Option<Arc<DeliveryLedger>>,
 }
 
 /// Times at which a producer sends.
 #[derive(Clone, Debug)]
-pub(super) enum Schedule {
+pub(crate) enum Schedule {
     /// As soon as fewer than the allowed requests are unanswered.
     Closed,
     /// At its due time; this producer sends every `step`th request from `next` on.
@@ -78,21 +78,21 @@ enum NextRequest {
 
 /// Figures of one producer.
 #[derive(Debug)]
-pub(super) struct Tally {
-    pub(super) latencies: Latencies,
+pub(crate) struct Tally {
+    pub(crate) latencies: Latencies,
     /// Events committed while it was measured.
-    pub(super) measured: u64,
+    pub(crate) measured: u64,
     /// Events committed in all.
-    pub(super) committed: u64,
-    pub(super) duplicates: u64,
+    pub(crate) committed: u64,
+    pub(crate) duplicates: u64,
     /// Events that were due and not sent before the end.
-    pub(super) unsent: u64,
+    pub(crate) unsent: u64,
     /// Events refused or lost, by reason.
-    pub(super) errors: BTreeMap<String, u64>,
+    pub(crate) errors: BTreeMap<String, u64>,
 }
 
 impl Tally {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             latencies: Latencies::new(),
             measured: 0,
@@ -103,7 +103,7 @@ impl Tally {
         }
     }
 
-    pub(super) fn add(&mut self, other: Self) {
+    pub(crate) fn add(&mut self, other: Self) {
         self.latencies.add(&other.latencies);
         self.measured += other.measured;
         self.committed += other.committed;
@@ -121,7 +121,7 @@ impl Tally {
 
 /// An open stream that has sent nothing.
 #[derive(Debug)]
-pub(super) struct Producer {
+pub(crate) struct Producer {
     client: Client,
     stream: ProducerStream,
     in_flight: VecDeque<Sent>,
@@ -164,7 +164,7 @@ impl ProducerStream {
 }
 
 impl Producer {
-    pub(super) async fn open(client: &Client) -> Result<Self, Status> {
+    pub(crate) async fn open(client: &Client) -> Result<Self, Status> {
         Ok(Self {
             client: client.clone(),
             stream: ProducerStream::open(client).await?,
@@ -176,7 +176,7 @@ impl Producer {
     }
 
     /// Sends until the end of the run and waits for every answer.
-    pub(super) async fn run(mut self, plan: Arc<ProducerPlan>, mut schedule: Schedule) -> Tally {
+    pub(crate) async fn run(mut self, plan: Arc<ProducerPlan>, mut schedule: Schedule) -> Tally {
         loop {
             let next = self.fill(&plan, &mut schedule);
             let idle = self.in_flight.is_empty();

@@ -3,20 +3,17 @@
 use std::{sync::Arc, time::Duration};
 
 use clap::Args;
+use fanfare_client::{Client, Options};
 use rand::RngExt;
 
-use super::{
+use crate::{
+    Error, Outcome, Report,
     delivery_run::DeliveryRun,
     event_pool::EventPool,
     fixture::Fixture,
     ledger::{Balance, DeliveryLedger},
     load::{Load, LoadResult, rounded},
-    payload,
-};
-use crate::{
-    failure::{Exit, Failure},
-    output::OutputFields,
-    session::Session,
+    payload, with_progress,
 };
 
 /// The account of a run takes 10 bytes per event.
@@ -25,38 +22,38 @@ const FLOOD_EVENTS: u64 = 100_000;
 
 #[derive(Args, Debug)]
 pub struct BenchDeliverArguments {
-    /// Events per second (open loop); without it --count events are published at once
+    /// Publish at a fixed rate [default: publish --count events as fast as possible]
     #[arg(long, value_name = "PER-SECOND", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Most events [default: what rate and seconds make, else 100000]
+    /// Maximum number of events [default: 100000, or as many as --rate and --seconds allow]
     #[arg(long, value_name = "EVENTS", value_parser = clap::value_parser!(u64).range(1..=EVENTS_MAX))]
     count: Option<u64>,
-    /// Publish for at most so long
+    /// Maximum time to publish
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     seconds: u32,
-    /// With --rate, run so long before measuring
+    /// How long to run before measuring, if --rate is set
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(0..=600))]
     warmup_seconds: u32,
-    /// Producers, each with a publish stream of its own
+    /// Number of producers, each with its own publish stream
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=256))]
     producers: u32,
     /// Events per publish request [default: 1 with --rate, else 100]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     batch: Option<u32>,
-    /// Have the sink send an array of events per request
+    /// Deliver events in batches
     #[arg(long)]
     sink_batch: bool,
-    /// Length of the JSON payload
+    /// Size of each event's JSON payload
     #[arg(long, default_value_t = 1024,
         value_parser = clap::value_parser!(u32).range(i64::from(payload::SIZE_BYTES_MIN)..=i64::from(payload::SIZE_BYTES_MAX)))]
     size_bytes: u32,
-    /// Partition keys
+    /// Number of distinct partition keys
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     keys: u32,
-    /// Percent of the keys whose events the sink refuses with 503 for ever; the others are measured
+    /// Percentage of keys for which the receiver always returns 503; only the other keys are measured
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=99))]
     failing_percent: u32,
-    /// Wait so long for the next delivery before what did not arrive is called missing
+    /// Count undelivered events as missing after this many seconds without a delivery
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=600))]
     patience_seconds: u32,
 }
@@ -92,30 +89,22 @@ struct DeliverMeasures {
     failed_requests: u64,
 }
 
-pub(super) async fn run(arguments: BenchDeliverArguments, session: &Session) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: BenchDeliverArguments, options: &Options) -> Result<Outcome, Error> {
     let measured =
-        Fixture::around(session, async |fixture| measure(&arguments, fixture, session).await).await?;
-    session.output.fields(report(&arguments, &measured))?;
-    if measured.balance.missing > 0 {
-        return Err(Failure::new(
-            Exit::Failed,
-            format!("{} acknowledged events did not arrive", measured.balance.missing),
-            "raise --patience-seconds; if they stay missing, the node's log says more",
-        ));
-    }
-    Ok(())
+        Fixture::around(options, async |fixture| measure(&arguments, fixture, options).await).await?;
+    Ok(Outcome::of_deliveries(report(&arguments, &measured), measured.balance.missing, "--patience-seconds"))
 }
 
 async fn measure(
     arguments: &BenchDeliverArguments,
     fixture: &mut Fixture,
-    session: &Session,
-) -> Result<DeliverMeasures, Failure> {
+    options: &Options,
+) -> Result<DeliverMeasures, Error> {
     let load = arguments.load();
     let events = load.requests() * u64::from(load.batch);
     if events > EVENTS_MAX {
-        let message = format!("the run has {events} events, more than {EVENTS_MAX}");
-        return Err(Failure::usage(message, "lower --rate, --seconds or --count"));
+        let message = format!("the run would publish {events} events, but the limit is {EVENTS_MAX}");
+        return Err(Error::usage(message, "lower --rate, --seconds or --count"));
     }
     // A type of its own keeps the events of other runs away from the receiver.
     let event_type = format!("dev.fanfare.bench.r{:08x}", rand::rng().random::<u32>());
@@ -125,22 +114,23 @@ async fn measure(
     fixture.subscription(&event_type, &delivery_run.url(), arguments.sink_batch).await?;
     let mut clients = Vec::new();
     for _ in 0..arguments.producers {
-        clients.push(session.connect().await?);
+        clients.push(Client::connect(options.clone()).await?);
     }
-    let published = delivery_run.drive(&clients, load).await?;
+    let arrivals = || delivery_run.ledger.arrivals();
+    let published = with_progress(events, arrivals, delivery_run.drive(&clients, load)).await?;
     let patience = Duration::from_secs(arguments.patience_seconds.into());
     let expected = published.tally.committed.saturating_sub(delivery_run.ledger.refusals());
-    delivery_run.ledger.wait_for(expected, patience).await;
+    with_progress(expected, arrivals, delivery_run.ledger.wait_for(expected, patience)).await;
     let (ledger, failed_requests) = (delivery_run.ledger.clone(), delivery_run.failed_requests());
     let balance = delivery_run.finish().await;
     Ok(DeliverMeasures { published, ledger, balance, failed_requests })
 }
 
-fn report(arguments: &BenchDeliverArguments, measured: &DeliverMeasures) -> OutputFields {
+fn report(arguments: &BenchDeliverArguments, measured: &DeliverMeasures) -> Report {
     let DeliverMeasures { published, ledger, balance, failed_requests } = measured;
     let load = arguments.load();
     let per_second = balance.arrived as f64 / balance.span.as_secs_f64().max(1e-9);
-    OutputFields::new()
+    Report::new()
         .with("bench", "deliver")
         .with("mode", if arguments.rate.is_some() { "open" } else { "flood" })
         .with("rate", &arguments.rate)

@@ -12,13 +12,13 @@ use std::{
 
 use tokio::sync::Notify;
 
-use super::latency::Latencies;
+use crate::latency::Latencies;
 
 const NOT_SENT: u64 = u64::MAX;
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct DeliveryLedger {
+pub(crate) struct DeliveryLedger {
     epoch: Instant,
     /// Nanoseconds after the epoch, by event number.
     sent: Vec<AtomicU64>,
@@ -34,19 +34,19 @@ pub(super) struct DeliveryLedger {
 
 /// Totals of a ledger at the end of a run.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Balance {
+pub(crate) struct Balance {
     /// Different events that arrived.
-    pub(super) arrived: u64,
+    pub(crate) arrived: u64,
     /// Arrivals beyond the first of an event.
-    pub(super) duplicates: u64,
+    pub(crate) duplicates: u64,
     /// Events that were acknowledged and did not arrive.
-    pub(super) missing: u64,
+    pub(crate) missing: u64,
     /// From the first arrival to the last.
-    pub(super) span: Duration,
+    pub(crate) span: Duration,
 }
 
 impl DeliveryLedger {
-    pub(super) fn new(events: u64, epoch: Instant) -> Self {
+    pub(crate) fn new(events: u64, epoch: Instant) -> Self {
         let flags = || (0..events).map(|_| AtomicBool::new(false)).collect();
         Self {
             epoch,
@@ -62,26 +62,26 @@ impl DeliveryLedger {
         }
     }
 
-    pub(super) fn sent(&self, event: u64, at: Instant) {
+    pub(crate) fn sent(&self, event: u64, at: Instant) {
         if let Some(sent) = at_number(&self.sent, event) {
             sent.store(self.nanos(at), Ordering::Release);
         }
     }
 
     /// Refused, or with an unknown outcome: it may arrive, but need not.
-    pub(super) fn refused(&self, event: u64) {
+    pub(crate) fn refused(&self, event: u64) {
         if let Some(refused) = at_number(&self.refused, event) {
             refused.store(true, Ordering::Release);
         }
     }
 
     /// Events that need not arrive.
-    pub(super) fn refusals(&self) -> u64 {
+    pub(crate) fn refusals(&self) -> u64 {
         self.refused.iter().filter(|refused| refused.load(Ordering::Acquire)).count() as u64
     }
 
     /// Takes note of an arrival; latency counts if it was sent at or after `measure_from`.
-    pub(super) fn arrived(&self, event: u64, at: Instant, measure_from: Instant) {
+    pub(crate) fn arrived(&self, event: u64, at: Instant, measure_from: Instant) {
         let (Some(seen), Some(sent)) = (at_number(&self.seen, event), at_number(&self.sent, event)) else {
             return;
         };
@@ -100,7 +100,7 @@ impl DeliveryLedger {
     }
 
     /// Waits until as many events arrived, or none has for `patience`.
-    pub(super) async fn wait_for(&self, events: u64, patience: Duration) {
+    pub(crate) async fn wait_for(&self, events: u64, patience: Duration) {
         while self.arrived.load(Ordering::Acquire) < events {
             if tokio::time::timeout(patience, self.progress.notified()).await.is_err() {
                 return;
@@ -108,21 +108,21 @@ impl DeliveryLedger {
         }
     }
 
-    pub(super) fn latencies(&self) -> Latencies {
+    pub(crate) fn latencies(&self) -> Latencies {
         self.recorder().clone()
     }
 
     /// Totals of the events recorded so far; recording continues with a fresh ledger.
-    pub(super) fn take_latencies(&self) -> Latencies {
+    pub(crate) fn take_latencies(&self) -> Latencies {
         std::mem::replace(&mut self.recorder(), Latencies::new())
     }
 
     /// Different events that arrived so far.
-    pub(super) fn arrivals(&self) -> u64 {
+    pub(crate) fn arrivals(&self) -> u64 {
         self.arrived.load(Ordering::Acquire)
     }
 
-    pub(super) fn balance(&self) -> Balance {
+    pub(crate) fn balance(&self) -> Balance {
         let events = self.sent.iter().zip(&self.seen).zip(&self.refused);
         let missing = events.filter(|((sent, seen), refused)| {
             let acknowledged = sent.load(Ordering::Acquire) != NOT_SENT && !refused.load(Ordering::Acquire);

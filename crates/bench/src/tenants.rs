@@ -11,24 +11,21 @@ use std::{
 };
 
 use clap::{Args, value_parser};
-use fanfare_client::{Client, EventBuilder};
+use fanfare_client::{Client, EventBuilder, Options};
 use fanfare_proto::v1::GetSubscriptionStatsRequest;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::StatusCode;
 use rand::RngExt;
 use tokio::{sync::watch, time};
 
-use super::{
+use crate::{
+    Error, Outcome, Report,
     event_pool::SOURCE,
     fixture::Fixture,
     load::rounded,
     payload,
     receiver::{BodyHandler, Envelope, Receiver},
-};
-use crate::{
-    failure::{Exit, Failure},
-    output::OutputFields,
-    session::Session,
+    with_progress,
 };
 
 const CALLS_MAX: usize = 16;
@@ -40,22 +37,22 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Args, Clone, Copy, Debug)]
 pub struct BenchTenantsArguments {
-    /// Accounts, each with one sink; more than 200 need a higher limits.changes.burst at the node
+    /// Number of accounts, each with one sink; for more than 200, raise limits.changes.burst on the node
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u32).range(1..=10_000))]
     accounts: u32,
-    /// Event types of each account
+    /// Event types per account
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u32).range(1..=1000))]
     types: u32,
-    /// Subscriptions that choose each type, by a wildcard
+    /// Wildcard subscriptions that match each event type
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u32).range(1..=1000))]
     matching: u32,
-    /// Events of all accounts together
+    /// Total number of events
     #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u32).range(1..=20_000_000))]
     count: u32,
-    /// Let the sinks be down, and measure how fast events are matched instead of delivered
+    /// Make all sinks unavailable, and measure matching instead of delivery
     #[arg(long)]
     sink_down: bool,
-    /// Leave the accounts in place, to measure the node's memory and start
+    /// Keep the accounts afterwards, for example to measure the node's memory use and startup time
     #[arg(long)]
     keep: bool,
 }
@@ -104,12 +101,12 @@ impl BenchTenantsArguments {
     }
 }
 
-pub(super) async fn run(arguments: BenchTenantsArguments, session: &Session) -> Result<(), Failure> {
-    let figures = Fixture::around(session, async |fixture| measure(arguments, fixture).await).await?;
-    session.output.fields(figures)
+pub(crate) async fn run(arguments: BenchTenantsArguments, options: &Options) -> Result<Outcome, Error> {
+    let figures = Fixture::around(options, async |fixture| measure(arguments, fixture).await).await?;
+    Ok(Outcome { report: figures, failure: None })
 }
 
-async fn measure(arguments: BenchTenantsArguments, fixture: &mut Fixture) -> Result<OutputFields, Failure> {
+async fn measure(arguments: BenchTenantsArguments, fixture: &mut Fixture) -> Result<Report, Error> {
     let BenchTenantsArguments { accounts, types, matching, count, sink_down, keep } = arguments;
     let deliveries = u64::from(count) * u64::from(matching);
     let (missing, watched) = watch::channel(deliveries);
@@ -133,14 +130,16 @@ async fn measure(arguments: BenchTenantsArguments, fixture: &mut Fixture) -> Res
     let published = f64::from(count) / began.elapsed().as_secs_f64();
     match sink_down {
         true => all_match(&tenants, &subscriptions, arguments).await?,
-        false => all_arrive(watched).await?,
+        false => {
+            with_progress(deliveries, || deliveries - *watched.borrow(), all_arrive(watched.clone())).await?
+        }
     }
     let seconds = began.elapsed().as_secs_f64();
     receiver.stop().await;
     if keep {
         fixture.leave();
     }
-    let figures = OutputFields::new()
+    let figures = Report::new()
         .with("bench", "tenants")
         .with("accounts", &accounts)
         .with("subscriptions", &(u64::from(accounts) * u64::from(types * matching)))
@@ -160,7 +159,7 @@ async fn subscribe(
     tenant: Client,
     url: &str,
     arguments: BenchTenantsArguments,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, Error> {
     let mut fixture = Fixture::new(tenant);
     let sink = fixture.sink(url, true).await?;
     let mut subscriptions = vec![String::new(); arguments.types as usize];
@@ -173,7 +172,7 @@ async fn subscribe(
     Ok(subscriptions)
 }
 
-async fn publish(tenant: &Client, batch: BenchBatch) -> Result<(), Failure> {
+async fn publish(tenant: &Client, batch: BenchBatch) -> Result<(), Error> {
     let event_type = format!("bench.t{}.made", batch.event_type);
     let data = payload::order(payload::SIZE_BYTES_MIN as usize, &mut rand::rng());
     let event = EventBuilder::new(event_type).source(SOURCE).json(data).expect("the payload is JSON");
@@ -181,7 +180,7 @@ async fn publish(tenant: &Client, batch: BenchBatch) -> Result<(), Failure> {
     let events = numbers.map(|number| event.clone().partition_key(&number).id(number).build());
     let results = tenant.publish_batch(events.collect()).await;
     let stored = results.and_then(|results| results.into_iter().try_for_each(|result| result.map(drop)));
-    stored.map_err(|status| Failure::from_status("publish", &status))
+    stored.map_err(|status| Error::request("publish", &status))
 }
 
 /// Waits until a subscription of each type has counted its events. One entry of the log counts them for all of that type.
@@ -189,7 +188,7 @@ async fn all_match(
     tenants: &[Client],
     subscriptions: &[Vec<String>],
     arguments: BenchTenantsArguments,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let mut due = BTreeMap::new();
     for BenchBatch { account, event_type, numbers } in arguments.batches() {
         *due.entry((account, event_type)).or_insert(0) += numbers.len() as u64;
@@ -200,7 +199,7 @@ async fn all_match(
         loop {
             let request = tenant.request(GetSubscriptionStatsRequest { id: id.clone() });
             let answer = tenant.subscriptions().get_subscription_stats(request).await;
-            let stats = answer.map_err(|status| Failure::from_status("get subscription stats", &status))?;
+            let stats = answer.map_err(|status| Error::request("get subscription stats", &status))?;
             match stats.into_inner().stats.unwrap_or_default().matched {
                 now if now >= due => break,
                 now if now > matched => (matched, grown) = (now, Instant::now()),
@@ -213,7 +212,7 @@ async fn all_match(
     Ok(())
 }
 
-async fn all_arrive(mut missing: watch::Receiver<u64>) -> Result<(), Failure> {
+async fn all_arrive(mut missing: watch::Receiver<u64>) -> Result<(), Error> {
     loop {
         let before = *missing.borrow();
         if before == 0 {
@@ -225,6 +224,6 @@ async fn all_arrive(mut missing: watch::Receiver<u64>) -> Result<(), Failure> {
     }
 }
 
-fn stalled(message: String) -> Failure {
-    Failure::new(Exit::Failed, message, "the node's log says more")
+fn stalled(message: String) -> Error {
+    Error::failed(message, "check the node's log")
 }

@@ -21,51 +21,50 @@ use serde::Deserialize;
 use tokio::{net::TcpListener, sync::watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{event_pool::EventPool, ledger::DeliveryLedger, load::Signals};
-use crate::failure::{Exit, Failure};
+use crate::{Error, event_pool::EventPool, ledger::DeliveryLedger, load::Signals};
 
 /// More than any batch of events that a sink sends.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
 /// Judges the body of each request.
-pub(super) trait BodyHandler: Send + Sync + 'static {
+pub(crate) trait BodyHandler: Send + Sync + 'static {
     fn take(&self, body: &[u8]) -> StatusCode;
 }
 
 /// State that a request is checked against.
 #[derive(Debug)]
-pub(super) struct ReceiverState {
-    pub(super) pool: Arc<EventPool>,
-    pub(super) ledger: Arc<DeliveryLedger>,
+pub(crate) struct ReceiverState {
+    pub(crate) pool: Arc<EventPool>,
+    pub(crate) ledger: Arc<DeliveryLedger>,
     /// While it is set every request is refused.
-    pub(super) refuses: AtomicBool,
+    pub(crate) refuses: AtomicBool,
     /// The events of the first keys are refused for ever.
-    pub(super) failing_keys: usize,
+    pub(crate) failing_keys: usize,
     /// Requests that were refused for their keys.
-    pub(super) failed_requests: AtomicU64,
+    pub(crate) failed_requests: AtomicU64,
     /// Set when the run begins: events sent before it warm up.
-    pub(super) measure_from: watch::Receiver<Option<Instant>>,
+    pub(crate) measure_from: watch::Receiver<Option<Instant>>,
 }
 
 /// A server that runs until it is stopped.
 #[derive(Debug)]
-pub(super) struct Receiver {
+pub(crate) struct Receiver {
     address: SocketAddr,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
 
 #[derive(Deserialize)]
-pub(super) struct Envelope<'a> {
+pub(crate) struct Envelope<'a> {
     #[serde(borrow)]
-    pub(super) id: Cow<'a, str>,
+    pub(crate) id: Cow<'a, str>,
 }
 
 impl Receiver {
-    pub(super) async fn start(account: Arc<impl BodyHandler>) -> Result<Self, Failure> {
+    pub(crate) async fn start(account: Arc<impl BodyHandler>) -> Result<Self, Error> {
         let failed = |error: io::Error| {
-            let message = format!("serve on loopback: {error}");
-            Failure::new(Exit::Failed, message, "check the network of this machine")
+            let message = format!("cannot start the receiver on the loopback interface: {error}");
+            Error::failed(message, "")
         };
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
@@ -75,11 +74,11 @@ impl Receiver {
         Ok(Self { address, stop, tasks })
     }
 
-    pub(super) fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         format!("http://{}/", self.address)
     }
 
-    pub(super) async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;
@@ -132,7 +131,7 @@ async fn receive(
 
 impl ReceiverState {
     /// Takes everything from the start.
-    pub(super) fn open(
+    pub(crate) fn open(
         pool: &Arc<EventPool>,
         ledger: &Arc<DeliveryLedger>,
         signals: &Signals,

@@ -60,8 +60,7 @@ async fn the_open_loop_counts_latency_from_when_an_event_was_due() {
     let started = Instant::now();
     let outcome = run(&fake, load, None).await;
     // All are due within 4 ms, but the fake answers nothing before it was quiet for 20 ms.
-    let fields: serde_json::Value =
-        serde_json::from_str(&crate::output::json_text(&outcome.tally.latencies.fields())).unwrap();
+    let fields: serde_json::Value = serde_json::to_value(outcome.tally.latencies.fields()).unwrap();
     let median = fields["p50Ms"].as_f64().unwrap();
     assert!(median >= 16.0 && median <= started.elapsed().as_secs_f64() * 1000.0, "{fields}");
 }

@@ -3,23 +3,19 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use fanfare_client::{Client, Options};
 use rand::RngExt;
 use tokio::time::{sleep, timeout};
 
-use super::{
+use crate::{
+    Error, Outcome, Report,
     delivery_run::DeliveryRun,
     event_pool::EventPool,
     fixture::Fixture,
     latency::Latencies,
     ledger::{Balance, DeliveryLedger},
     load::{Load, LoadResult, rounded},
-    payload,
-};
-use crate::{
-    failure::{Exit, Failure},
-    output::OutputFields,
-    session::Session,
-    terminal::say,
+    payload, say, with_progress,
 };
 
 const EVENTS_MAX: u64 = 20_000_000;
@@ -29,32 +25,32 @@ const WARMUP: Duration = Duration::from_secs(2);
 
 #[derive(Args, Debug)]
 pub struct BenchCatchUpArguments {
-    /// Live subscriptions, each of a type and with a sink of its own
+    /// Number of live subscriptions, each with its own event type and sink
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=50))]
     live: u32,
-    /// Events per second for all live subscriptions together (open loop)
+    /// Total publish rate for the live subscriptions
     #[arg(long, value_name = "PER-SECOND", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     rate: u32,
-    /// Events that the other subscription has to catch up on
+    /// Number of events in the backlog
     #[arg(long, value_name = "EVENTS", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1000..=EVENTS_MAX))]
     backlog: u64,
-    /// Measure the live subscriptions so long before it is let go
+    /// How long to measure the live subscriptions before releasing the backlog
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=600))]
     baseline_seconds: u32,
-    /// Catching up may take so long
+    /// Maximum time to deliver the backlog
     #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u32).range(1..=900))]
     limit_seconds: u32,
-    /// Have the sink of the backlog send an array of events per request
+    /// Deliver the backlog in batches
     #[arg(long)]
     sink_batch: bool,
-    /// Length of the JSON payload
+    /// Size of each event's JSON payload
     #[arg(long, default_value_t = 1024,
         value_parser = clap::value_parser!(u32).range(i64::from(payload::SIZE_BYTES_MIN)..=i64::from(payload::SIZE_BYTES_MAX)))]
     size_bytes: u32,
-    /// Partition keys
+    /// Number of distinct partition keys
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(100..=100_000))]
     keys: u32,
-    /// Wait so long for the next delivery before what did not arrive is called missing
+    /// Count undelivered events as missing after this many seconds without a delivery
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=600))]
     patience_seconds: u32,
 }
@@ -69,27 +65,24 @@ struct CatchUpMeasures {
     backlog: (LoadResult, Balance),
 }
 
-pub(super) async fn run(arguments: BenchCatchUpArguments, session: &Session) -> Result<(), Failure> {
+pub(crate) async fn run(arguments: BenchCatchUpArguments, options: &Options) -> Result<Outcome, Error> {
     let measured =
-        Fixture::around(session, async |fixture| measure(&arguments, fixture, session).await).await?;
-    session.output.fields(report(&arguments, &measured))?;
-    match measured.live.1.missing + measured.backlog.1.missing {
-        0 => Ok(()),
-        missing => Err(Failure::new(
-            Exit::Failed,
-            format!("{missing} acknowledged events did not arrive"),
-            "raise --limit-seconds or --patience-seconds; if they stay missing, the node's log says more",
-        )),
-    }
+        Fixture::around(options, async |fixture| measure(&arguments, fixture, options).await).await?;
+    let missing = measured.live.1.missing + measured.backlog.1.missing;
+    Ok(Outcome::of_deliveries(
+        report(&arguments, &measured),
+        missing,
+        "--limit-seconds or --patience-seconds",
+    ))
 }
 
 async fn measure(
     arguments: &BenchCatchUpArguments,
     fixture: &mut Fixture,
-    session: &Session,
-) -> Result<CatchUpMeasures, Failure> {
+    options: &Options,
+) -> Result<CatchUpMeasures, Error> {
     let run = format!("dev.fanfare.bench.r{:08x}", rand::rng().random::<u32>());
-    let clients = [session.connect().await?, session.connect().await?];
+    let clients = [Client::connect(options.clone()).await?, Client::connect(options.clone()).await?];
     let live_types: Vec<_> = (0..arguments.live).map(|live| format!("{run}.live{live}")).collect();
     let live_load = arguments.live_load();
     let live = DeliveryRun::start(arguments.pool(&live_types), &live_load, 0).await?;
@@ -165,25 +158,27 @@ async fn let_go(
     events: u64,
     others: &DeliveryLedger,
 ) -> Duration {
-    say("letting the backlog go");
+    say("releasing the backlog");
     backlog.refuse(false);
     backlog.ledger.wait_for(1, PROBE_MAX).await;
     drop(others.take_latencies());
     let began = Instant::now();
     let patience = Duration::from_secs(arguments.patience_seconds.into());
     let limit = Duration::from_secs(arguments.limit_seconds.into());
-    if timeout(limit, backlog.ledger.wait_for(events, patience)).await.is_err() {
-        say(&format!("only {} of {events} events came in time", backlog.ledger.arrivals()));
+    let catching_up =
+        with_progress(events, || backlog.ledger.arrivals(), backlog.ledger.wait_for(events, patience));
+    if timeout(limit, catching_up).await.is_err() {
+        say(&format!("only {} of {events} events were delivered in time", backlog.ledger.arrivals()));
     }
     began.elapsed()
 }
 
-fn report(arguments: &BenchCatchUpArguments, measured: &CatchUpMeasures) -> OutputFields {
+fn report(arguments: &BenchCatchUpArguments, measured: &CatchUpMeasures) -> Report {
     let CatchUpMeasures { baseline, during, caught_up_in, live, backlog } = measured;
     let seconds = caught_up_in.as_secs_f64();
     let ratio =
         during.quantile_ms(0.99).zip(baseline.quantile_ms(0.99)).map(|(during, before)| during / before);
-    OutputFields::new()
+    Report::new()
         .with("bench", "catch-up")
         .with("live", &arguments.live)
         .with("rate", &arguments.rate)

@@ -13,11 +13,11 @@ use tonic_prost::ProstDecoder;
 
 use std::sync::Arc;
 
-use super::payload;
+use crate::payload;
 use fanfare_client::EventBuilder;
 
 /// Source of every event of the load generator.
-pub(super) const SOURCE: &str = "/fanfare/bench";
+pub(crate) const SOURCE: &str = "/fanfare/bench";
 const ID_LENGTH: u8 = 32;
 const HEX: &[u8; 16] = b"0123456789abcdef";
 /// tonic's own default of 8 KiB grows step by step under batches of 100 KiB.
@@ -31,7 +31,7 @@ const RESUME_KEY: u8 = 2 << 3;
 
 /// Events, one per key. Their ids are 16 hex digits of the run and 16 of a number.
 #[derive(Debug)]
-pub(super) struct EventPool {
+pub(crate) struct EventPool {
     /// Encoded, but for the id, which comes first.
     tails: Vec<Box<[u8]>>,
     run: u64,
@@ -39,7 +39,7 @@ pub(super) struct EventPool {
 
 impl EventPool {
     /// The keys' events are of the types in turn.
-    pub(super) fn generate(types: &[&str], keys: u32, size_bytes: u32, rng: &mut impl Rng) -> Self {
+    pub(crate) fn generate(types: &[&str], keys: u32, size_bytes: u32, rng: &mut impl Rng) -> Self {
         let types = types.iter().cycle();
         let tails = (0..keys).zip(types).map(|(key, event_type)| {
             let builder =
@@ -53,12 +53,12 @@ impl EventPool {
 
     /// The id of event `number` of this run.
     #[cfg(test)]
-    pub(super) fn id(&self, number: u64) -> String {
+    pub(crate) fn id(&self, number: u64) -> String {
         String::from_utf8(self.id_bytes(number).to_vec()).expect("hex digits are text")
     }
 
     /// The number of the event with this id; none if it is of another run.
-    pub(super) fn number(&self, id: &str) -> Option<u64> {
+    pub(crate) fn number(&self, id: &str) -> Option<u64> {
         if id.len() != usize::from(ID_LENGTH) || !id.is_ascii() {
             return None;
         }
@@ -76,7 +76,7 @@ impl EventPool {
     }
 
     /// The key of event `number`, below the number of keys.
-    pub(super) fn key(&self, number: u64) -> usize {
+    pub(crate) fn key(&self, number: u64) -> usize {
         // A fixed shuffle: neighbours in time have unrelated keys.
         let spread = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         usize::try_from(spread).unwrap_or_default() % self.tails.len()
@@ -96,12 +96,12 @@ fn hex(value: u64, digits: &mut [u8]) {
 
 /// A `PublishStreamRequest` of `count` events from number `first` on.
 #[derive(Debug)]
-pub(super) struct Batch {
-    pub(super) pool: Arc<EventPool>,
-    pub(super) sequence: u64,
-    pub(super) resume: bool,
-    pub(super) first: u64,
-    pub(super) count: u32,
+pub(crate) struct Batch {
+    pub(crate) pool: Arc<EventPool>,
+    pub(crate) sequence: u64,
+    pub(crate) resume: bool,
+    pub(crate) first: u64,
+    pub(crate) count: u32,
 }
 
 impl Batch {
@@ -126,7 +126,7 @@ impl Batch {
 
 /// Encodes [`Batch`]es; on the wire they are `PublishStreamRequest`s.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct BatchCodec;
+pub(crate) struct BatchCodec;
 
 impl Codec for BatchCodec {
     type Encode = Batch;
@@ -144,7 +144,7 @@ impl Codec for BatchCodec {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct BatchEncoder;
+pub(crate) struct BatchEncoder;
 
 impl Encoder for BatchEncoder {
     type Item = Batch;
