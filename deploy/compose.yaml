@@ -1,5 +1,6 @@
 # A cluster of three nodes on one machine, and a receiver to deliver to. Works with docker compose and docker-compose 1.29.
-#   deploy/certificates.sh deploy/certificates node-1 node-2 node-3
+#   fanfare cluster certs --dir deploy/certificates node-1 node-2 node-3
+#   chmod -R a+rX deploy/certificates/node-*    # the containers run as another user; the parent directory stays private
 #   docker compose -f deploy/compose.yaml up --detach
 # The operator's key, which the first node has made:
 #   docker compose -f deploy/compose.yaml exec node-1 fanfare account first-key

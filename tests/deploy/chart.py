@@ -183,7 +183,7 @@ class Running(unittest.TestCase):
         replicas = range(stateful_set["spec"]["replicas"])
         hosts = ",".join(f"fanfare-{ordinal}.fanfare-peers" for ordinal in replicas)
         made = subprocess.run(
-            [ROOT / "deploy/certificates.sh", folder / "certificates", hosts],
+            [os.environ["FANFARE_BINARY"], "cluster", "certs", "--dir", folder / "certificates", hosts],
             check=True,
             capture_output=True,
             text=True,

@@ -19,7 +19,8 @@ class Compose(unittest.TestCase):
         build_image(self.folder / "image", "fanfare", self.environment)
         # The certificates lie beside the file that names them.
         shutil.copy(ROOT / "deploy/compose.yaml", self.folder)
-        run(ROOT / "deploy/certificates.sh", self.folder / "certificates", "node-1", "node-2", "node-3")
+        created = run(PROGRAM, "cluster", "certs", "--dir", self.folder / "certificates", "node-1", "node-2", "node-3")
+        run("chmod", "-R", "a+rX", *created.splitlines())
 
     def docker(self, *arguments):
         return run("docker", *arguments, env=self.environment)

@@ -137,7 +137,7 @@ class Kubernetes(unittest.TestCase):
 
     def create_secret(self, name, hosts):
         """A secret with a certificate for the hosts."""
-        made = run(ROOT / "deploy/certificates.sh", self.folder / name, hosts)
+        made = run(PROGRAM, "cluster", "certs", "--dir", self.folder / name, hosts)
         self.kubectl("create", "secret", "generic", name, "--from-file", made)
 
     def helm(self, action, values):

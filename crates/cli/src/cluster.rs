@@ -1,5 +1,6 @@
 //! `fanfare cluster`: the nodes, what they lead, and the replacement of a lost one, for operators.
 
+mod certs;
 mod status;
 
 use std::time::Duration;
@@ -19,6 +20,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Commands on the cluster, by an operator's key.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
+    /// Create TLS certificates for the nodes of a cluster; works without a running node
+    #[command(
+        after_help = "The first run creates a certificate authority in DIR/ca.crt and DIR/ca.key, and later runs reuse it.\n\
+                      Each node gets DIR/HOST with tls.crt, tls.key and ca.crt, valid for one year. Existing files are \
+                      never overwritten."
+    )]
+    Certs(certs::CertsArguments),
     /// Show every node: whether it is there, what it leads, and whether its copies are whole
     #[command(visible_alias = "members")]
     Status {
@@ -81,6 +89,7 @@ pub enum ClusterCommand {
 
 pub(crate) async fn run(command: ClusterCommand, session: &Session) -> Result<(), Failure> {
     match command {
+        ClusterCommand::Certs(arguments) => certs::run(&arguments, session.output),
         ClusterCommand::Status { partitions: false } => status(session).await,
         ClusterCommand::Status { partitions: true } => {
             let cluster = get(session).await?;

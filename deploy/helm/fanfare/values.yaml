@@ -21,7 +21,7 @@ peers:
   tls:
     mode: strict            # strict, permissive or off. permissive is the way from one to the other, by two upgrades
     # Secret with tls.crt, tls.key and ca.crt. The certificate names the host of each node: RELEASE-0.RELEASE-peers, -1, -2.
-    # deploy/certificates.sh makes one. The authority signs for nothing else.
+    # Create the files with `fanfare cluster certs`. Do not use the CA for anything else.
     existingSecret: ""
 
 clients:
