@@ -104,7 +104,7 @@ class Features(unittest.TestCase):
         self.assertEqual(json.loads(receiver.next().body)["batch"][0]["userId"], "ann")
 
     def test_limits_and_promises_of_schemas_hold_under_the_next_leader(self):
-        self.node.fanfare("account", "limits", self.account, "--events-per-second-max", "1")
+        self.node.fanfare("account", "limits", self.account, "--max-events-per-second", "1")
         file = self.node.folder / "schema.json"
         file.write_text('{"type": "object"}')
         self.fanfare("schema", "create", "Order.Paid", "--file", file)

@@ -72,7 +72,7 @@ class Forgery(unittest.TestCase):
         self.node = self.enterContext(Node({"FANFARE_SINKS__KINESIS__ALLOW_NODE_CREDENTIALS": "true", **aws, **proxies}))
 
     def test_only_the_public_address_is_dialled(self):
-        self.node.fanfare("account", "limits", "--sinks-max", "10000")
+        self.node.fanfare("account", "limits", "--max-sinks", "10000")
         public = [self.node.fanfare("sink", "create", *kind, f"http://public.test:{PORT}")["id"] for kind in KINDS]
         for sink in public:
             self.node.run("sink", "test", sink)

@@ -1,4 +1,4 @@
-//! `fanfare account`: the tenants, for operators, and subaccounts, also for their admins.
+//! `fanfare account`: manages accounts and subaccounts.
 
 mod limits;
 
@@ -17,27 +17,33 @@ use crate::{
     terminal::say,
 };
 
-/// Commands on accounts, by an operator's key; on subaccounts, also by an admin's key of the account that they belong to.
+/// Account commands. Operators can manage any account, and admins can manage their own subaccounts.
 #[derive(Debug, Subcommand)]
 pub enum AccountCommand {
-    /// Create an account; an admin's key creates subaccounts of its own account
+    /// Create an account, or a subaccount if you use an admin key
     Create {
-        /// Name for people; no two accounts have the same
+        /// A unique name
         name: String,
-        /// Id of the account that it is a subaccount of [default: none, or the account of an admin's key]
-        #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
+        /// Name or ID of the parent account [default: none for an operator key, your account for an admin key]
+        #[arg(long, value_name = "ACCOUNT", default_value = "", hide_default_value = true)]
         parent: String,
     },
     /// Delete an account with its keys, sinks, subscriptions, event types and schemas
     #[command(
-        after_help = "Its events expire with the others, and only a parent's subscription to subaccounts receives them before."
+        after_help = "The account's events stay in the log until they expire. Until then, they are delivered only to the parent account's subscriptions that include subaccounts."
     )]
-    Delete { id: String },
-    /// Show one account
-    Get { id: String },
-    /// List the accounts by id
+    Delete {
+        /// Account name or ID
+        id: String,
+    },
+    /// Show an account
+    Get {
+        /// Account name or ID
+        id: String,
+    },
+    /// List accounts
     List(Limit),
-    /// Show how many sinks, subscriptions, event types and schemas an account may have, or change it by the options
+    /// Show or change an account's limits
     Limits(LimitsArguments),
 }
 

@@ -1,7 +1,8 @@
-//! `fanfare attempts`, `errors` and `audit`: the logs of an account, the newest first.
+//! `fanfare attempts`, `errors` and `audit`: lists an account's activity logs, newest first.
 
 use std::time::Duration;
 
+use anstyle::AnsiColor;
 use clap::Args;
 use fanfare_proto::v1::{self, AttemptOutcome};
 use serde_json::{Map, Value};
@@ -9,6 +10,7 @@ use serde_json::{Map, Value};
 use crate::{
     age::{ago, parse_time},
     failure::Failure,
+    names,
     output::OutputRecord,
     page::Limit,
     session::Session,
@@ -18,21 +20,21 @@ use crate::{
 pub struct AttemptArguments {
     #[command(flatten)]
     list: RouteArguments,
-    /// Only of events with this id
+    /// Filter by event ID
     #[arg(long, value_name = "ID")]
     event: Option<String>,
-    /// Only those that failed
+    /// Show only failed attempts
     #[arg(long)]
     failed: bool,
 }
 
 #[derive(Args, Debug)]
 pub struct RouteArguments {
-    /// Only of this subscription
-    #[arg(long, value_name = "ID")]
+    /// Filter by subscription name or ID
+    #[arg(long)]
     subscription: Option<String>,
-    /// Only of this sink
-    #[arg(long, value_name = "ID")]
+    /// Filter by sink name or ID
+    #[arg(long)]
     sink: Option<String>,
     #[command(flatten)]
     range: RangeArguments,
@@ -40,7 +42,7 @@ pub struct RouteArguments {
 
 #[derive(Args, Debug)]
 pub struct AuditArguments {
-    /// Only of the object with this id or name; of a key, also the changes that it made
+    /// Filter by the ID of a resource, or the name of an event type; a key ID also matches the changes made with that key
     name: Option<String>,
     #[command(flatten)]
     range: RangeArguments,
@@ -48,10 +50,10 @@ pub struct AuditArguments {
 
 #[derive(Args, Debug)]
 struct RangeArguments {
-    /// Only from this time on (RFC 3339)
+    /// Start of the time range: an age such as 1h, or an RFC 3339 time
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     since: Option<prost_types::Timestamp>,
-    /// Only before this time
+    /// End of the time range (exclusive), in the same format
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     until: Option<prost_types::Timestamp>,
     #[command(flatten)]
@@ -87,7 +89,7 @@ pub(crate) async fn attempts(arguments: AttemptArguments, session: &Session) -> 
         Ok((page.attempts, page.next_page_token))
     });
     let attempts = listed.await.map_err(|status| Failure::from_status("list attempts", &status))?;
-    session.output.list(&attempts)
+    names::list(&attempts, &client, session.output).await
 }
 
 pub(crate) async fn errors(arguments: RouteArguments, session: &Session) -> Result<(), Failure> {
@@ -103,7 +105,8 @@ pub(crate) async fn errors(arguments: RouteArguments, session: &Session) -> Resu
         let page = client.activity().list_errors(client.request(request)).await?.into_inner();
         Ok((page.errors, page.next_page_token))
     });
-    session.output.list(&listed.await.map_err(|status| Failure::from_status("list errors", &status))?)
+    let errors = listed.await.map_err(|status| Failure::from_status("list errors", &status))?;
+    names::list(&errors, &client, session.output).await
 }
 
 pub(crate) async fn audit(arguments: AuditArguments, session: &Session) -> Result<(), Failure> {
@@ -114,12 +117,12 @@ pub(crate) async fn audit(arguments: AuditArguments, session: &Session) -> Resul
         let page = client.activity().list_audit_records(request).await?.into_inner();
         Ok((page.records, page.next_page_token))
     });
-    session.output.list(&listed.await.map_err(|status| Failure::from_status("list changes", &status))?)
+    session.output.list(&listed.await.map_err(|status| Failure::from_status("list audit records", &status))?)
 }
 
 impl OutputRecord for v1::Attempt {
     const COLUMNS: &'static [&'static str] =
-        &["WHEN", "SUBSCRIPTION", "EVENT", "OUTCOME", "TOOK", "OMITTED", "FAILURE"];
+        &["WHEN", "SUBSCRIPTION", "EVENT", "OUTCOME", "DURATION", "OMITTED", "FAILURE"];
 
     fn row(&self) -> Vec<String> {
         let outcome = self.outcome().as_str_name().trim_start_matches("ATTEMPT_OUTCOME_").to_lowercase();
@@ -132,6 +135,13 @@ impl OutputRecord for v1::Attempt {
             self.omitted.to_string(),
             self.failure.clone(),
         ]
+    }
+
+    fn highlight(&self) -> Option<(&'static str, AnsiColor)> {
+        Some((
+            "OUTCOME",
+            if self.outcome() == AttemptOutcome::Delivered { AnsiColor::Green } else { AnsiColor::Red },
+        ))
     }
 }
 
@@ -167,7 +177,7 @@ impl OutputRecord for v1::AuditRecord {
             (Some(before), Some(after)) => difference(&before, &after).join(", "),
         };
         if self.omitted > 0 {
-            change += &format!(" (after {} changes without a record)", self.omitted);
+            change += &format!(" (preceded by {} unrecorded changes)", self.omitted);
         }
         vec![ago(self.time.as_ref()), self.key_id.clone(), self.kind.clone(), self.name.clone(), change]
     }
@@ -177,7 +187,7 @@ fn object(json: &str) -> Option<Map<String, Value>> {
     serde_json::from_str(json).ok()
 }
 
-/// The fields that differ, those of inner objects by themselves.
+/// Describes each changed field, including the fields of nested objects.
 fn difference(before: &Map<String, Value>, after: &Map<String, Value>) -> Vec<String> {
     let names = before.keys().chain(after.keys().filter(|name| !before.contains_key(*name)));
     let changes =

@@ -1,6 +1,8 @@
-//! Spans of time and how long ago or ahead a time is, for people.
+//! Parses and formats durations and times.
 
-use jiff::Timestamp;
+use std::time::Duration;
+
+use jiff::{Span, SpanRelativeTo, Timestamp};
 
 /// Milliseconds from `now` to `time`; negative if it is past. None for a time that is none.
 pub(crate) fn millis_until(time: Option<&prost_types::Timestamp>, now: Timestamp) -> Option<i64> {
@@ -40,13 +42,53 @@ pub(crate) fn ago(time: Option<&prost_types::Timestamp>) -> String {
     millis_until(time, Timestamp::now()).map(relative).unwrap_or_default()
 }
 
+/// Parses a duration such as `500ms`, `1h30m` or `7d`. A day is 24 hours, and `0` needs no unit.
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+    let span = if text == "0" { Ok(Span::new()) } else { text.parse() };
+    span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()))
+        .and_then(Duration::try_from)
+        .map_err(|_| "expected a duration such as 500ms, 30s, 5m, 24h or 7d".to_owned())
+}
+
+/// Parses a duration, as [`parse_duration`] does, for use in a request.
+pub(crate) fn parse_proto_duration(text: &str) -> Result<prost_types::Duration, String> {
+    parse_duration(text)?.try_into().map_err(|_| "the duration is too long".to_owned())
+}
+
+/// Parses an RFC 3339 time, or a duration before now such as `1h` or `1h ago`.
 pub(crate) fn parse_time(text: &str) -> Result<prost_types::Timestamp, String> {
-    fanfare_client::time::parse(text).map_err(|_| "expected a time such as 2026-01-31T12:00:00Z".to_owned())
+    // A bare `0` looks like an offset, so it must not silently mean now.
+    let age = parse_duration(text.trim_end_matches(" ago")).ok().filter(|_| text != "0");
+    let time = age.map_or_else(|| text.parse(), |age| Timestamp::now().checked_sub(age));
+    time.map(|time| std::time::SystemTime::from(time).into())
+        .map_err(|_| "expected a time such as 2026-01-31T12:00:00Z, or an age such as 15m or 2d".to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn durations_need_a_unit_and_days_are_24_hours() {
+        for (text, millis) in
+            [("0", 0), ("500ms", 500), ("1.5s", 1500), ("1h30m", 5_400_000), ("2d", 172_800_000)]
+        {
+            assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");
+        }
+        for invalid in ["", "5", "-5s", "1 month", "soon"] {
+            assert!(parse_duration(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn a_time_is_absolute_or_an_age() {
+        assert_eq!(parse_time("1970-01-01T00:01:00Z").unwrap().seconds, 60);
+        for text in ["1h", "1h ago"] {
+            let until = millis_until(Some(&parse_time(text).unwrap()), Timestamp::now()).unwrap();
+            assert!((-3_660_000..=-3_600_000).contains(&until), "{text}: {until}");
+        }
+        assert!(parse_time("0").is_err() && parse_time("yesterday").is_err());
+    }
 
     #[test]
     fn spans_have_two_units_at_most() {

@@ -1,4 +1,4 @@
-//! `fanfare cluster`: the nodes, what they lead, and the replacement of a lost one, for operators.
+//! `fanfare cluster`: inspects the cluster, and drains, removes or replaces nodes.
 
 mod certs;
 mod status;
@@ -13,11 +13,16 @@ use fanfare_proto::v1::{
 use tokio::time::{Instant, sleep};
 
 use self::status::{NodeLine, summary};
-use crate::{failure::Failure, session::Session, terminal::say};
+use crate::{
+    failure::{Exit, Failure},
+    output::Names,
+    session::Session,
+    terminal::{count, say},
+};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Commands on the cluster, by an operator's key.
+/// Cluster commands. All except `certs` require an operator key.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
     /// Create TLS certificates for the nodes of a cluster; works without a running node
@@ -27,61 +32,58 @@ pub enum ClusterCommand {
                       never overwritten."
     )]
     Certs(certs::CertsArguments),
-    /// Show every node: whether it is there, what it leads, and whether its copies are whole
+    /// Show each node's state, leaderships and replicas
     #[command(visible_alias = "members")]
     Status {
-        /// Show every partition instead: which node leads it, and which have copies
+        /// List partitions with their leaders and replicas instead
         #[arg(long)]
         partitions: bool,
     },
-    /// Let other nodes lead what a node leads, before it is stopped, and wait until they do
+    /// Move all leaderships off a node, so that you can stop it without disruption
     #[command(
-        after_help = "The node goes on replicating and voting, and leads nothing again until `undrain`, also after a \
-                            restart. Events go on."
+        after_help = "A drained node keeps replicating and voting. It does not become a leader again, even after a restart, until you run `fanfare cluster undrain`."
     )]
     Drain {
-        /// The node: its number, or the address of its peer port
+        /// Node ID or peer address
         node: String,
-        /// Return at once, and do not wait until it leads nothing
+        /// Do not wait for the leaderships to move
         #[arg(long)]
         no_wait: bool,
     },
-    /// Let a drained node lead again
+    /// Allow a drained node to lead partitions again
     Undrain {
-        /// The node: its number, or the address of its peer port
+        /// Node ID or peer address
         node: String,
     },
-    /// Let a node lead a partition, now and whenever it can
+    /// Make a node the preferred leader of a partition
     TransferLeader {
-        /// As `status --partitions` shows it, such as events/3
+        /// Partition name, such as events/3
         partition: String,
-        /// The node that is to lead it: its number, or the address of its peer port
+        /// ID or peer address of the new leader
         #[arg(long, value_name = "NODE")]
         to: String,
     },
-    /// Turn on what a new version brings, when every node runs that version; there is no way back
+    /// Enable a new version's features after upgrading all nodes; this cannot be undone
     Upgrade,
-    /// Shut a stopped node out for good; its place stays open for an empty node
+    /// Permanently remove a stopped node, leaving a vacancy for an empty node
     #[command(
-        after_help = "Refused while the node runs, or if the others are no quorum. Until an empty node starts at its address, or \
-        `replace` names another, the cluster survives no further failure."
+        after_help = "The node must be stopped, and the remaining nodes must form a quorum. The cluster cannot tolerate another failure until an empty node starts at the same address, or at the address that you pass to `fanfare cluster replace`."
     )]
     Remove {
-        /// The node: its number, or the address of its peer port
+        /// Node ID or peer address
         node: String,
     },
-    /// Let an empty node take the place of one whose data is lost, and wait until it has a copy of everything
+    /// Replace a node that has lost its data with an empty node, and wait for it to catch up
     #[command(
-        after_help = "Start the new node with an empty data directory and the lost one's settings, before or after \
-                            this command. The lost one must be stopped, and never come back with its old data."
+        after_help = "Start the new node with an empty data directory and the old node's configuration, either before or after this command. The old node must be stopped, and must never be restarted with its old data."
     )]
     Replace {
-        /// The lost node: its number, or the address of its peer port
+        /// ID or peer address of the node to replace
         node: String,
-        /// Address of the new node's peer port, if it is another one
+        /// Peer address of the new node [default: the old node's address]
         #[arg(long, value_name = "HOST:PORT")]
         address: Option<String>,
-        /// Return when the new node is expected, and do not wait for it
+        /// Do not wait for the new node to catch up
         #[arg(long)]
         no_wait: bool,
     },
@@ -115,7 +117,7 @@ pub(crate) async fn run(command: ClusterCommand, session: &Session) -> Result<()
 
 async fn get(session: &Session) -> Result<GetClusterResponse, Failure> {
     session
-        .call("get the cluster", async |client| {
+        .call("get cluster status", async |client| {
             client.cluster().get_cluster(client.request(GetClusterRequest {})).await
         })
         .await
@@ -127,7 +129,7 @@ async fn status(session: &Session) -> Result<(), Failure> {
         return session.output.record(&cluster);
     }
     let lines: Vec<_> = cluster.nodes.iter().map(|node| NodeLine::of(node, &cluster)).collect();
-    session.output.table(&lines)?;
+    session.output.table(&lines, &Names::new())?;
     say(&summary(&cluster));
     Ok(())
 }
@@ -142,9 +144,9 @@ async fn drain(node: &str, waits: bool, session: &Session) -> Result<(), Failure
         .await?;
     if waits {
         wait_until_drained(id, session).await?;
-        return session.output.done(&response, &format!("node {id} leads nothing: stop it when you like"));
+        return session.output.done(&response, &format!("node {id} is drained and can be stopped"));
     }
-    session.output.done(&response, &format!("other nodes are to lead what node {id} leads"))
+    session.output.done(&response, &format!("draining node {id}"))
 }
 
 async fn undrain(node: &str, session: &Session) -> Result<(), Failure> {
@@ -155,21 +157,21 @@ async fn undrain(node: &str, session: &Session) -> Result<(), Failure> {
             client.cluster().undrain_node(client.request(request)).await
         })
         .await?;
-    let told = format!(
-        "node {id} may lead again: it gets its partitions back one by one, the first after half a minute"
+    let message = format!(
+        "node {id} can lead again; its partitions will move back one at a time, starting in 30 seconds"
     );
-    session.output.done(&response, &told)
+    session.output.done(&response, &message)
 }
 
 async fn transfer_leader(partition: String, to: &str, session: &Session) -> Result<(), Failure> {
     let node_id = node_id(to, &get(session).await?)?;
-    let told = format!("node {node_id} leads {partition}, now and whenever it can");
+    let message = format!("node {node_id} is now the preferred leader of {partition}");
     let attempted = format!("transfer the leadership of {partition}");
     let request = TransferLeadershipRequest { partition, node_id };
     let response = session
         .call(&attempted, async |client| client.cluster().transfer_leadership(client.request(request)).await)
         .await?;
-    session.output.done(&response, &told)
+    session.output.done(&response, &message)
 }
 
 async fn upgrade(session: &Session) -> Result<(), Failure> {
@@ -178,24 +180,24 @@ async fn upgrade(session: &Session) -> Result<(), Failure> {
             client.cluster().upgrade_cluster(client.request(UpgradeClusterRequest {})).await
         })
         .await?;
-    let told = format!("the cluster is at format version {}", upgraded.format_version);
-    session.output.done(&upgraded, &told)
+    let message = format!("the cluster is at format version {}", upgraded.format_version);
+    session.output.done(&upgraded, &message)
 }
 
 /// Returns when other nodes lead everything.
 async fn wait_until_drained(id: u64, session: &Session) -> Result<(), Failure> {
-    let mut told = String::new();
+    let mut message = String::new();
     while let Some(progress) = still_leads(id, &get(session).await?) {
-        if progress != told {
+        if progress != message {
             say(&progress);
-            told = progress;
+            message = progress;
         }
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-/// The leaderships that a drained node still has, and why; none when others lead everything.
+/// Describes the leaderships that still have to move, or returns `None` if the node is drained.
 fn still_leads(id: u64, cluster: &GetClusterResponse) -> Option<String> {
     let led_by =
         |leader: u64| cluster.partitions.iter().filter(|partition| partition.leader_id == leader).count();
@@ -205,26 +207,26 @@ fn still_leads(id: u64, cluster: &GetClusterResponse) -> Option<String> {
         return None;
     }
     let may_lead = |node: &ClusterNode| node.id != id && !node.drained && node.state() == NodeState::Up;
-    let mut told = match (leads, leads_catalog) {
-        (0, false) => format!("{leaderless} partitions are without a leader"),
+    let mut message = match (leads, leads_catalog) {
+        (0, false) => format!("{} without a leader", count(leaderless, "partition")),
         (0, true) => format!("node {id} still leads the catalog"),
-        _ => format!("node {id} still leads {leads} partitions"),
+        _ => format!("node {id} still leads {}", count(leads, "partition")),
     };
     if !cluster.nodes.iter().any(may_lead) {
-        told += "; no other node that is not drained is up: start one";
+        message += "; no other node is available to take over, so start or undrain one";
     }
-    Some(told)
+    Some(message)
 }
 
-/// The first half of a replacement: three nodes are the least that a cluster has.
+/// Starts a replacement without a new address, because a cluster cannot shrink below three nodes.
 async fn remove(node: &str, session: &Session) -> Result<(), Failure> {
     let id = node_id(node, &get(session).await?)?;
     let place = replace("remove", id, String::new(), session).await?;
-    let told = format!(
-        "node {id} is refused from now on; both others are needed until an empty node starts at {}",
+    let message = format!(
+        "removed node {id}; the cluster cannot tolerate another failure until an empty node starts at {}",
         place.address
     );
-    session.output.done(&place, &told)
+    session.output.done(&place, &message)
 }
 
 async fn replace(verb: &str, id: u64, address: String, session: &Session) -> Result<ClusterNode, Failure> {
@@ -236,41 +238,50 @@ async fn replace(verb: &str, id: u64, address: String, session: &Session) -> Res
     replaced.node.ok_or_else(|| Failure::incomplete(&attempted))
 }
 
-/// Returns when the node has a copy of everything that it is to keep.
+/// Waits until all of the node's replicas have caught up.
 async fn wait_for(id: u64, session: &Session) -> Result<(), Failure> {
-    let (begun, mut told) = (Instant::now(), String::new());
+    let (begun, mut message) = (Instant::now(), String::new());
     loop {
         let cluster = get(session).await?;
         let Some(node) = cluster.nodes.iter().find(|node| node.id == id) else {
-            return Err(Failure::usage(
-                format!("node {id} was replaced by another meanwhile"),
-                "see what there is with `fanfare cluster status`",
+            return Err(Failure::new(
+                Exit::Conflict,
+                format!("node {id} has been replaced by another node"),
+                "run `fanfare cluster status`",
             ));
         };
         let line = NodeLine::of(node, &cluster);
         if node.votes_in_catalog && line.whole == line.replicas {
-            say(&format!("node {id} has all {} copies after {} s", line.whole, begun.elapsed().as_secs()));
+            say(&format!(
+                "node {id} caught up on all {} replicas in {}s",
+                line.whole,
+                begun.elapsed().as_secs()
+            ));
             return Ok(());
         }
         let progress = match node.state() {
             NodeState::Expected => format!("waiting for node {id} at {}", node.address),
-            _ => format!("node {id} has {} of {} copies", line.whole, line.replicas),
+            _ => format!("node {id} has caught up on {} of {} replicas", line.whole, line.replicas),
         };
-        if progress != told {
+        if progress != message {
             say(&progress);
-            told = progress;
+            message = progress;
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The number of the node that is named by its number or its address.
+/// Resolves a node ID or peer address to a node ID.
 fn node_id(named: &str, cluster: &GetClusterResponse) -> Result<u64, Failure> {
     let is_named = |node: &&ClusterNode| node.id.to_string() == named || node.address == named;
     cluster.nodes.iter().find(is_named).map(|node| node.id).ok_or_else(|| {
         let known = cluster.nodes.iter().map(|node| format!("{} at {}", node.id, node.address));
         let known = known.collect::<Vec<_>>().join(", ");
-        Failure::usage(format!("there is no node {named:?}"), format!("the cluster has {known}"))
+        Failure::new(
+            Exit::NotFound,
+            format!("node {named:?} does not exist"),
+            format!("use one of these nodes: {known}"),
+        )
     })
 }
 
@@ -299,21 +310,23 @@ mod tests {
     #[test]
     fn a_lost_node_is_told_with_the_way_out() {
         let up = NodeState::Up;
-        assert!(summary(&cluster([up; 3], ReplicaState::Voter)).ends_with("all well"));
+        assert!(summary(&cluster([up; 3], ReplicaState::Voter)).ends_with("healthy"));
         let down = summary(&cluster([up, NodeState::Down, up], ReplicaState::Voter));
         assert!(down.contains("fanfare cluster replace 2"), "{down}");
         let copying = summary(&cluster([up; 3], ReplicaState::CatchingUp));
-        assert!(copying.contains("1 partitions are being copied"), "{copying}");
+        assert!(copying.contains("1 partition catching up"), "{copying}");
     }
 
     #[test]
     fn a_drained_node_is_waited_for_until_others_lead_everything() {
         let mut cluster = cluster([NodeState::Up, NodeState::Down, NodeState::Up], ReplicaState::Voter);
         cluster.nodes[2].drained = true;
-        assert_eq!(still_leads(3, &cluster).as_deref(), Some("node 3 still leads 1 partitions"));
+        assert_eq!(still_leads(3, &cluster).as_deref(), Some("node 3 still leads 1 partition"));
         assert_eq!(
             still_leads(1, &cluster).as_deref(),
-            Some("node 1 still leads the catalog; no other node that is not drained is up: start one")
+            Some(
+                "node 1 still leads the catalog; no other node is available to take over, so start or undrain one"
+            )
         );
         assert!(summary(&cluster).contains("fanfare cluster undrain 3"));
         cluster.partitions[0].leader_id = 0;

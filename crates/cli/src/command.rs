@@ -1,4 +1,4 @@
-//! Commands of a user, and the way from a command to an exit code.
+//! The client commands and their dispatch.
 
 use std::process::ExitCode;
 
@@ -15,12 +15,12 @@ use crate::{
     sink, status, subscription, trigger,
 };
 
-/// Commands of a client. The binary adds those that run a node.
+/// The client commands. The binary adds the commands that run a node.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     #[command(flatten)]
     Node(NodeCommand),
-    /// Saved nodes and keys, and which of them commands use
+    /// Manage saved connections (node address and API key)
     #[command(subcommand)]
     Context(context_command::ContextCommand),
 }
@@ -34,59 +34,59 @@ impl From<account::AccountCommand> for Command {
 /// Commands that talk to a node.
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
-    /// Every subscription on one screen: its state, what waits, and how long until something is lost
+    /// Show the state and backlog of all subscriptions, failing ones first
     Status(Limit),
-    /// Succeed if the node takes events, for health checks; needs no key
+    /// Check whether the node accepts events; needs no API key
     Health,
-    /// Publish events: one from the command line or a file, or one per line of stdin
+    /// Publish events from the command line, a file or stdin
     Publish(publish::PublishArguments),
-    /// Publish one event with data that is made of its schema, or taken from its `examples`
+    /// Publish a sample event, generated from the event type's schema
     Trigger {
         /// Event type, such as com.acme.order.paid
         #[arg(value_name = "TYPE")]
         event_type: String,
     },
-    /// Show new events, or forward them to a server under development
+    /// Print new events, or forward them to a local development server
     Listen(listen::ListenArguments),
-    /// Follow or find events
+    /// Read events from the log
     #[command(subcommand)]
     Event(event::EventCommand),
-    /// Event types: what producers publish and subscriptions choose
+    /// Manage event types
     #[command(subcommand)]
     Type(event_type::EventTypeCommand),
-    /// JSON Schemas and their versions
+    /// Manage JSON Schemas and their versions
     #[command(subcommand)]
     Schema(schema::SchemaCommand),
-    /// Sinks: where events are delivered to
+    /// Manage sinks, the destinations that events are delivered to
     #[command(subcommand)]
     Sink(sink::SinkCommand),
-    /// Subscriptions: which event types go to which sink
+    /// Manage subscriptions, which route event types to sinks
     #[command(subcommand, alias = "sub")]
     Subscription(subscription::SubscriptionCommand),
-    /// Dead letters: events that a subscription could not deliver
+    /// Inspect, redrive or purge events that could not be delivered
     #[command(subcommand, alias = "dlq")]
     Deadletter(dead_letter::DeadLetterCommand),
-    /// The delivery log: tries to deliver events, with the answers of those that failed
+    /// List delivery attempts, including the response to each failed attempt
     Attempts(activity::AttemptArguments),
-    /// The error log: failures of deliveries, dead letters, and warnings before events expire
+    /// List delivery errors, and warnings about events that will soon expire
     Errors(activity::RouteArguments),
-    /// The audit log: who changed what
+    /// List configuration changes and the API keys that made them
     Audit(activity::AuditArguments),
-    /// API keys: who may do what in an account
+    /// Manage API keys
     #[command(subcommand)]
     Key(key::KeyCommand),
-    /// The cluster's nodes, and the replacement of a lost one
+    /// Set up, inspect and maintain a cluster
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Parsed by the binary, which has more commands on accounts.
+    /// Parsed by the binary, which adds more account commands.
     #[command(skip)]
     Account(account::AccountCommand),
-    /// Measure a node under load
+    /// Run a load test against a node
     #[command(subcommand)]
     Bench(fanfare_bench::BenchCommand),
 }
 
-/// Runs one command to its end. Errors are printed to stderr, the last line being what to do next.
+/// Runs a command and returns its exit code. Errors are printed to stderr.
 pub async fn run(command: Command, global: GlobalOptions) -> ExitCode {
     let output = Output::new(global.output);
     let outcome = match command {

@@ -1,4 +1,4 @@
-//! `fanfare context`: the saved nodes and keys, and which of them commands use.
+//! `fanfare context`: manages saved connections.
 
 use std::path::{Path, PathBuf};
 
@@ -8,51 +8,51 @@ use serde::Serialize;
 use crate::{
     context::{self, Context, ContextError, check_name},
     failure::Failure,
-    output::{Output, OutputRecord},
+    output::{Names, Output, OutputRecord},
     session::GlobalOptions,
-    terminal::say,
+    terminal::{is_stdin_piped, say},
 };
 
 #[derive(Debug, Subcommand)]
 pub enum ContextCommand {
-    /// List the saved contexts; an asterisk marks the selected one
+    /// List contexts; an asterisk marks the current one
     List,
-    /// Select the context that commands use
+    /// Switch to a context
     Use {
-        /// Name of a saved context
+        /// Context name
         name: String,
     },
-    /// Show a context and where it is saved; the key only if asked for
+    /// Show a context
     Show(ShowContextArguments),
-    /// Save a context: --addr URL, its key by --key-file or --key, and --ca FILE if an authority of your own signs
+    /// Save the connection given by --addr, --key or --key-file, and --ca
     Add(AddContextArguments),
-    /// Forget a context and its key
+    /// Delete a context and its saved API key
     Remove {
-        /// Name of a saved context
+        /// Context name
         name: String,
     },
 }
 
 #[derive(Args, Debug)]
 pub struct ShowContextArguments {
-    /// Name of a saved context [default: the selected one]
+    /// Context name [default: the current context]
     name: Option<String>,
-    /// Print the whole key
+    /// Show the full API key
     #[arg(long)]
     reveal: bool,
 }
 
 #[derive(Args, Debug)]
 pub struct AddContextArguments {
-    /// Name: letters, digits, '.', '_' and '-'
+    /// Context name, made of letters, digits, '.', '_' and '-'
     name: String,
-    /// File that holds the key, which a command line would show to others; - reads it from stdin
+    /// Read the API key from a file, to keep it out of your shell history [default: stdin, if piped]
     #[arg(long, value_name = "FILE", conflicts_with = "key")]
     key_file: Option<PathBuf>,
-    /// Overwrite a context of this name
+    /// Overwrite an existing context with the same name
     #[arg(long)]
     replace: bool,
-    /// Select it
+    /// Switch to the new context
     #[arg(long)]
     select: bool,
 }
@@ -63,7 +63,7 @@ struct ShownContext {
     name: String,
     selected: bool,
     addr: String,
-    /// Whole, or its beginning.
+    /// Masked unless `--reveal` is given.
     key: String,
     ca: Option<String>,
     file: String,
@@ -99,7 +99,12 @@ pub(crate) fn run(command: ContextCommand, global: &GlobalOptions, output: Outpu
         ContextCommand::List => list(&path, output),
         ContextCommand::Use { name } => select(&path, &name),
         ContextCommand::Show(arguments) => show(&path, &arguments, output),
-        ContextCommand::Add(arguments) => add(&path, arguments, global),
+        ContextCommand::Add(mut arguments) => {
+            if global.key.is_none() && is_stdin_piped() {
+                arguments.key_file.get_or_insert_with(|| "-".into());
+            }
+            add(&path, arguments, global)
+        }
         ContextCommand::Remove { name } => remove(&path, &name),
     }
 }
@@ -112,7 +117,7 @@ fn list(path: &Path, output: Output) -> Result<(), Failure> {
     if output.is_json() {
         return shown.iter().try_for_each(|context| output.object(context));
     }
-    output.table(&shown)
+    output.table(&shown, &Names::new())
 }
 
 fn select(path: &Path, name: &str) -> Result<(), Failure> {
@@ -122,14 +127,14 @@ fn select(path: &Path, name: &str) -> Result<(), Failure> {
         Ok(addr)
     });
     let addr = selected.map_err(|error| Failure::from_context(&error))?;
-    say(&format!("commands go to {addr} now"));
+    say(&format!("switched to context {name} ({addr})"));
     Ok(())
 }
 
 fn show(path: &Path, arguments: &ShowContextArguments, output: Output) -> Result<(), Failure> {
     let saved = context::read(path).map_err(|error| Failure::from_context(&error))?;
     let name = arguments.name.clone().or_else(|| saved.current.clone()).ok_or_else(|| {
-        Failure::usage("no context is selected", "name one, or select one with `fanfare context use NAME`")
+        Failure::usage("no context is selected", "pass a context name, or run `fanfare context use NAME`")
     })?;
     let context = saved.named(&name).map_err(|error| Failure::from_context(&error))?;
     let mut shown = ShownContext::new(path, &name, saved.current.as_deref(), context);
@@ -142,12 +147,12 @@ fn show(path: &Path, arguments: &ShowContextArguments, output: Output) -> Result
 fn add(path: &Path, arguments: AddContextArguments, global: &GlobalOptions) -> Result<(), Failure> {
     let Some(addr) = global.addr.clone() else {
         return Err(Failure::usage(
-            "the context needs an address",
-            "give --addr https://HOST:PORT, or http:// without TLS",
+            "the context's address is missing",
+            "pass --addr https://HOST:PORT, or http://HOST:PORT if the node does not use TLS",
         ));
     };
     let key = match &arguments.key_file {
-        Some(file) => Some(read_key(file)?),
+        Some(file) => Some(read_key(file)?).filter(|key| !key.is_empty()),
         None => global.key.clone(),
     };
     let ca = global.ca.as_deref().map(absolute_file).transpose()?;
@@ -164,9 +169,9 @@ fn add(path: &Path, arguments: AddContextArguments, global: &GlobalOptions) -> R
         Ok(contexts.current.clone().unwrap_or_default())
     });
     match selected.map_err(|error| Failure::from_context(&error))? {
-        selected if selected == name => say(&format!("saved {name}; commands use it now")),
+        selected if selected == name => say(&format!("saved context {name} and switched to it")),
         selected => say(&format!(
-            "saved {name}; commands still use {selected}: `fanfare context use {name}`, or --context {name}"
+            "saved context {name}; the current context is still {selected}, so run `fanfare context use {name}` to switch"
         )),
     }
     Ok(())
@@ -189,8 +194,8 @@ fn remove(path: &Path, name: &str) -> Result<(), Failure> {
 fn absolute_file(path: &Path) -> Result<PathBuf, Failure> {
     let found = std::fs::File::open(path).and_then(|_| std::path::absolute(path));
     found.map_err(|error| {
-        let message = format!("read the certificate authorities {}: {error}", path.display());
-        Failure::usage(message, "name a PEM file with --ca")
+        let message = format!("cannot read CA file {}: {error}", path.display());
+        Failure::usage(message, "pass a PEM file with --ca")
     })
 }
 
@@ -200,9 +205,8 @@ fn read_key(file: &Path) -> Result<String, Failure> {
     } else {
         std::fs::read_to_string(file)
     };
-    let text = read.map_err(|error| {
-        Failure::usage(format!("read the key {}: {error}", file.display()), "name a file that holds the key")
-    })?;
+    let text = read
+        .map_err(|error| Failure::usage(format!("cannot read key file {}: {error}", file.display()), ""))?;
     Ok(text.trim().to_owned())
 }
 

@@ -5,28 +5,34 @@ mod redrive;
 use clap::{Args, Subcommand};
 use fanfare_proto::v1;
 
-use crate::{age::ago, failure::Failure, output::OutputRecord, page::Limit, session::Session};
+use crate::{age::ago, failure::Failure, names, output::OutputRecord, page::Limit, session::Session};
 
 #[derive(Debug, Subcommand)]
 pub enum DeadLetterCommand {
     /// List dead letters, oldest first
     List(LetterListArguments),
-    /// Show one dead letter with its event
-    Get { id: String },
-    /// Send dead letters of a subscription to its sink again, in order per key; newer events have passed before
+    /// Show a dead letter and its event
+    Get {
+        /// Dead letter ID
+        id: String,
+    },
+    /// Deliver a subscription's dead letters again; they arrive after newer events, in order per key
     Redrive(redrive::RedriveArguments),
-    /// Give up dead letters of a subscription for good
+    /// Permanently delete a subscription's dead letters
     Purge(redrive::RedriveArguments),
-    /// List redrives and purges that run or ended lately
+    /// List running and recent redrives and purges
     Redrives(ListArguments),
-    /// Cancel a redrive or purge; no dead letter is lost
-    Cancel { id: String },
+    /// Cancel a redrive or purge, keeping the remaining dead letters
+    Cancel {
+        /// Redrive or purge ID
+        id: String,
+    },
 }
 
 #[derive(Args, Debug)]
 pub struct ListArguments {
-    /// Only of this subscription
-    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
+    /// Filter by subscription name or ID
+    #[arg(long, default_value = "", hide_default_value = true)]
     subscription: String,
     #[command(flatten)]
     limit: Limit,
@@ -36,7 +42,7 @@ pub struct ListArguments {
 pub struct LetterListArguments {
     #[command(flatten)]
     list: ListArguments,
-    /// The newest first
+    /// List the newest dead letters first
     #[arg(long)]
     newest: bool,
     #[command(flatten)]
@@ -45,7 +51,7 @@ pub struct LetterListArguments {
 
 impl OutputRecord for v1::DeadLetter {
     const COLUMNS: &'static [&'static str] =
-        &["ID", "GIVEN UP", "SUBSCRIPTION", "REASON", "ATTEMPTS", "TYPE", "EVENT"];
+        &["ID", "WHEN", "SUBSCRIPTION", "REASON", "ATTEMPTS", "TYPE", "EVENT"];
 
     fn row(&self) -> Vec<String> {
         let event = self.event.as_ref().and_then(|stored| stored.event.as_ref());
@@ -91,7 +97,7 @@ async fn list(arguments: &LetterListArguments, session: &Session) -> Result<(), 
         Ok((page.dead_letters, page.next_page_token))
     });
     let dead_letters = listed.await.map_err(|status| Failure::from_status("list dead letters", &status))?;
-    session.output.list(&dead_letters)
+    names::list(&dead_letters, &client, session.output).await
 }
 
 async fn get(id: String, session: &Session) -> Result<(), Failure> {

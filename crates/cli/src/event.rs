@@ -1,4 +1,4 @@
-//! `fanfare event`: follow the log, or find one event in it.
+//! `fanfare event`: reads events from the log.
 
 use clap::{Args, Subcommand};
 use fanfare_api::json::to_json;
@@ -7,6 +7,7 @@ use fanfare_proto::v1;
 use tonic::Code;
 
 use crate::{
+    event_type::with_suggestion,
     failure::{Exit, Failure},
     session::Session,
     start::StartArgument,
@@ -14,15 +15,15 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum EventCommand {
-    /// Print events as JSON lines, and follow new ones until ctrl-c
+    /// Print events as JSON lines, and keep waiting for new ones
     Tail(TailArguments),
-    /// Print one event
+    /// Print an event
     Get(GetEventArguments),
     /// Show whether a subscription has delivered an event
     Status {
         #[command(flatten)]
         event: GetEventArguments,
-        /// The subscription to check
+        /// Subscription name or ID
         #[arg(long)]
         subscription: String,
     },
@@ -30,28 +31,28 @@ pub enum EventCommand {
 
 #[derive(Args, Debug)]
 pub struct TailArguments {
-    /// Only this event type; may be repeated
+    /// Filter by event type; can be repeated
     #[arg(long = "type", value_name = "TYPE")]
     types: Vec<String>,
-    /// Where to begin: latest, earliest, a time (RFC 3339), or a position as PARTITION@OFFSET
+    /// Where to start: latest, earliest, an age such as 1h, an RFC 3339 time, or PARTITION@OFFSET
     #[arg(long, value_name = "START", default_value = "latest")]
     from: StartArgument,
-    /// Only this partition
+    /// Read only this partition
     #[arg(long)]
     partition: Option<u32>,
-    /// End after so many events
+    /// Stop after this many events
     #[arg(long, value_name = "COUNT")]
     limit: Option<u64>,
-    /// End at the end of the log
+    /// Stop at the end of the log
     #[arg(long)]
     no_follow: bool,
 }
 
 #[derive(Args, Debug)]
 pub struct GetEventArguments {
-    /// The event's id
+    /// Event ID
     id: String,
-    /// The event's source: an id is unique within it
+    /// Event source; an event is identified by its source and ID together
     #[arg(long, value_name = "URI", default_value = DEFAULT_SOURCE)]
     source: String,
 }
@@ -89,13 +90,14 @@ async fn tail(arguments: TailArguments, session: &Session) -> Result<(), Failure
     }
 }
 
-/// Refuses a type that does not exist: nothing of it would ever come.
+/// Rejects event types that do not exist, because the command would wait for them forever.
 pub(crate) async fn check_types(client: &Client, types: &[String]) -> Result<(), Failure> {
     for name in types {
         let request = client.request(v1::GetEventTypeRequest { name: name.clone() });
         match client.event_types().get_event_type(request).await {
             Err(status) if status.code() == Code::NotFound => {
-                return Err(Failure::from_status(&format!("--type {name}"), &status));
+                let failure = Failure::from_status(&format!("--type {name}"), &status);
+                return Err(with_suggestion(failure, [name], client).await);
             }
             // A key that may read events need not see their types.
             Ok(_) | Err(_) => {}
@@ -113,7 +115,7 @@ async fn get(arguments: GetEventArguments, session: &Session) -> Result<(), Fail
         .await
         .map_err(|failure| {
             failure.or_next(Exit::NotFound, || {
-                format!("the source that was searched is {source:?}: name the event's own with --source URI")
+                format!("only source {source:?} was searched; if the event has another source, pass it with --source")
             })
         })?;
     match response.event {

@@ -5,58 +5,73 @@ mod twilio;
 use clap::{Args, Subcommand, ValueEnum};
 use fanfare_client::Client;
 use fanfare_proto::v1::{self, EventTypeStatus};
-use prost_types::FieldMask;
 
-use crate::{failure::Failure, output::OutputRecord, page::Limit, session::Session};
+use crate::{
+    failure::{Exit, Failure},
+    output::OutputRecord,
+    page::{LOOKUP, Limit},
+    session::{Session, update_mask},
+    terminal::warn,
+};
 
 #[derive(Debug, Subcommand)]
 pub enum EventTypeCommand {
     /// Create an event type
     Create(CreateEventTypeArguments),
-    /// Show one event type
-    Get { name: String },
-    /// List the event types by name
+    /// Show an event type
+    Get {
+        /// Event type name
+        name: String,
+    },
+    /// List event types
     List(Limit),
-    /// Change what is given; the rest stays
+    /// Update an event type
     Update(UpdateArguments),
-    /// Delete an event type that no subscription names
-    Delete { name: String },
-    /// Create the types and schemas of Twilio's messages and error logs as system types; needs an operator's key
+    /// Delete an event type that no subscription uses
+    Delete {
+        /// Event type name
+        name: String,
+    },
+    /// Create Twilio's messaging and error log event types as system types (requires an operator key)
     LoadTwilio,
 }
 
 #[derive(Args, Debug)]
 pub struct CreateEventTypeArguments {
-    /// Such as com.acme.order.paid
+    /// Event type name, such as com.acme.order.paid
     name: String,
     /// Validate events against this schema
-    #[arg(long, value_name = "ID", default_value = "")]
+    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     schema: String,
-    #[arg(long, default_value = "", value_name = "TEXT")]
+    /// Free-form description
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     description: String,
-    /// Share the type and its schema with all accounts; needs an operator's key
+    /// Share the type and its schema with all accounts (requires an operator key)
     #[arg(long)]
     system: bool,
-    /// Let subscriptions name the type only for sinks of these kinds [default: all]
+    /// Allow delivery only to these kinds of sink [default: all]
     #[arg(long, value_name = "KIND,...", value_delimiter = ',')]
     sink_kinds: Vec<String>,
 }
 
 #[derive(Args, Debug)]
+#[command(group(clap::ArgGroup::new("change").required(true).multiple(true).args(["schema", "description", "status", "system", "sink_kinds"])))]
 pub struct UpdateArguments {
+    /// Event type name
     name: String,
-    /// Validate events against this schema; "" stops validating
+    /// Validate events against this schema; pass "" to turn validation off
     #[arg(long, value_name = "ID")]
     schema: Option<String>,
+    /// Free-form description
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
-    /// Lifecycle status of the type
+    /// Lifecycle status
     #[arg(long, value_enum)]
     status: Option<Status>,
-    /// Share the type and its schema with all accounts, or no longer
+    /// Whether to share the type and its schema with all accounts
     #[arg(long, value_name = "true|false")]
     system: Option<bool>,
-    /// Let subscriptions name the type only for sinks of these kinds; "" is all
+    /// Allow delivery only to these kinds of sink; pass "" to allow all
     #[arg(long, value_name = "KIND,...")]
     sink_kinds: Option<String>,
 }
@@ -64,13 +79,13 @@ pub struct UpdateArguments {
 /// Lifecycle status of an event type.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Status {
-    /// May be published and subscribed
+    /// Can be published and subscribed to
     Available,
-    /// Still works; users should move on
+    /// Still works, but should no longer be used
     Deprecated,
-    /// May be published; new subscriptions are refused
+    /// Can be published, but accepts no new subscriptions
     Restricted,
-    /// Publishing is refused
+    /// Can no longer be published
     Discontinued,
 }
 
@@ -135,43 +150,79 @@ pub(crate) async fn fetch(name: &str, session: &Session) -> Result<v1::EventType
 }
 
 async fn list(limit: &Limit, session: &Session) -> Result<(), Failure> {
-    let client = session.connect().await?;
+    session.output.list(&list_all(&session.connect().await?, limit).await?)
+}
+
+async fn list_all(client: &Client, limit: &Limit) -> Result<Vec<v1::EventType>, Failure> {
     let listed = limit.collect(async |page_size, page_token| {
         let request = client.request(v1::ListEventTypesRequest { page_size, page_token });
         let page = client.event_types().list_event_types(request).await?.into_inner();
         Ok((page.event_types, page.next_page_token))
     });
-    let event_types = listed.await.map_err(|status| Failure::from_status("list event types", &status))?;
-    session.output.list(&event_types)
+    listed.await.map_err(|status| Failure::from_status("list event types", &status))
+}
+
+/// Replaces the hint of `failure` if one of `names` looks like a misspelling of an existing event type.
+pub(crate) async fn with_suggestion(
+    failure: Failure,
+    names: impl IntoIterator<Item = &String>,
+    client: &Client,
+) -> Failure {
+    let exit = failure.exit();
+    if matches!(exit, Exit::Unavailable | Exit::Auth) {
+        return failure;
+    }
+    let existing = list_all(client, &LOOKUP).await.unwrap_or_default();
+    match names.into_iter().find_map(|name| correction(name, &existing)) {
+        Some(name) => failure.or_next(exit, || format!("did you mean {name}?")),
+        None => failure,
+    }
+}
+
+/// Returns the existing type that is closest to `name`, if `name` is a near miss.
+fn correction<'a>(name: &str, existing: &'a [v1::EventType]) -> Option<&'a str> {
+    let distances =
+        existing.iter().map(|found| (strsim::osa_distance(name, &found.name), found.name.as_str()));
+    let (distance, closest) = distances.min()?;
+    ((1..=2).contains(&distance) && !name.ends_with('*')).then_some(closest)
+}
+
+/// Warns about deprecated types, and about wildcards that match nothing. Does nothing if the types cannot be listed.
+pub(crate) async fn warn_about(selectors: &[v1::Selector], client: &Client) {
+    let Ok(existing) = list_all(client, &LOOKUP).await else { return };
+    selectors.iter().filter_map(|selector| warning(&selector.r#type, &existing)).for_each(|text| warn(&text));
+}
+
+fn warning(name: &str, existing: &[v1::EventType]) -> Option<String> {
+    if let Some(prefix) = name.strip_suffix('*') {
+        let is_unmatched = !existing.iter().any(|found| found.name.starts_with(prefix));
+        return is_unmatched
+            .then(|| format!("{name} matches no event type in this account yet; see `fanfare type list`"));
+    }
+    let status = existing.iter().find(|found| found.name == name)?.status();
+    (status == EventTypeStatus::Deprecated).then(|| format!("{name} is deprecated and may be discontinued"))
 }
 
 async fn update(arguments: UpdateArguments, session: &Session) -> Result<(), Failure> {
-    // The mask names only what the command line gives, so the update undoes nobody else's change.
-    let mut event_type = v1::EventType { name: arguments.name.clone(), ..v1::EventType::default() };
-    let mut paths = Vec::new();
-    if let Some(schema) = arguments.schema {
-        event_type.schema_id = schema;
-        paths.push("schema_id".to_owned());
-    }
-    if let Some(description) = arguments.description {
-        event_type.description = description;
-        paths.push("description".to_owned());
-    }
-    if let Some(status) = arguments.status {
-        event_type.set_status(status.into());
-        paths.push("status".to_owned());
-    }
-    if let Some(system) = arguments.system {
-        event_type.system = system;
-        paths.push("system".to_owned());
-    }
-    if let Some(kinds) = arguments.sink_kinds {
-        event_type.sink_kinds = kinds.split_terminator(',').map(str::to_owned).collect();
-        paths.push("sink_kinds".to_owned());
-    }
-    let attempted = format!("update event type {}", arguments.name);
-    let request =
-        v1::UpdateEventTypeRequest { event_type: Some(event_type), update_mask: Some(FieldMask { paths }) };
+    let UpdateArguments { name, schema, description, status, system, sink_kinds } = arguments;
+    let attempted = format!("update event type {name}");
+    let update_mask = Some(update_mask(&[
+        ("schema_id", schema.is_some()),
+        ("description", description.is_some()),
+        ("status", status.is_some()),
+        ("system", system.is_some()),
+        ("sink_kinds", sink_kinds.is_some()),
+    ]));
+    let event_type = v1::EventType {
+        name,
+        schema_id: schema.unwrap_or_default(),
+        description: description.unwrap_or_default(),
+        status: status.map(EventTypeStatus::from).unwrap_or_default().into(),
+        system: system.unwrap_or_default(),
+        sink_kinds: sink_kinds.unwrap_or_default().split_terminator(',').map(str::to_owned).collect(),
+        ..v1::EventType::default()
+    };
+    let request = v1::UpdateEventTypeRequest { event_type: Some(event_type), update_mask };
     let updated = session
         .call(&attempted, async |client| {
             client.event_types().update_event_type(client.request(request)).await
@@ -189,4 +240,35 @@ async fn delete(name: String, session: &Session) -> Result<(), Failure> {
         })
         .await?;
     session.output.done(&deleted, &format!("deleted event type {name}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn existing() -> [v1::EventType; 2] {
+        [("com.saas.paid", EventTypeStatus::Available), ("com.saas.pad", EventTypeStatus::Deprecated)].map(
+            |(name, status)| v1::EventType {
+                name: name.to_owned(),
+                status: status.into(),
+                ..Default::default()
+            },
+        )
+    }
+
+    #[test]
+    fn only_a_near_miss_gets_a_suggestion() {
+        let existing = existing();
+        assert_eq!(correction("com.sass.paid", &existing), Some("com.saas.paid"));
+        for name in ["com.saas.paid", "com.saas.shipped", "com.saas.pa*"] {
+            assert_eq!(correction(name, &existing), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn unmatched_wildcards_and_deprecated_types_get_a_warning() {
+        let warns = |name| warning(name, &existing()).is_some();
+        assert_eq!(["com.sass.*", "com.saas.pad"].map(warns), [true; 2]);
+        assert_eq!(["com.saas.*", "*", "com.saas.paid"].map(warns), [false; 3]);
+    }
 }

@@ -1,13 +1,10 @@
-//! A failed command as people read it: the attempt, the fault, the next step.
+//! Reports a failed command: what failed, why, and what to do next.
 //!
-//! The one place where a gRPC status becomes a message, a hint and an exit code.
+//! This is the only place that turns a gRPC status into a message, a hint and an exit code.
 
-use std::{
-    error::Error as _,
-    io::{self, IsTerminal},
-    process::ExitCode,
-};
+use std::{error::Error as _, io, process::ExitCode};
 
+use anstyle::AnsiColor;
 use fanfare_client::{ConnectError, TlsError};
 use serde_json::json;
 use tonic::{Code, Status};
@@ -15,23 +12,23 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 use crate::{
     context::ContextError,
-    terminal::{Format, say},
+    terminal::{Format, say, say_labelled},
 };
 
 /// Exit codes. 0 is success; clap itself exits with 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
-    /// The request was refused or failed.
+    /// Any failure that has no code of its own.
     Failed = 1,
-    /// The command line makes no sense.
+    /// The arguments or the input are invalid, whether the CLI or the node detected it.
     Usage = 2,
-    /// It does not exist.
+    /// The resource does not exist.
     NotFound = 3,
-    /// It exists already, changed meanwhile, or is in a state that does not allow it.
+    /// The resource already exists, was changed concurrently, or is in the wrong state.
     Conflict = 4,
-    /// The node cannot be reached, is overloaded, or did not answer in time.
+    /// The node is unreachable or overloaded, or the request timed out.
     Unavailable = 5,
-    /// No key, a wrong one, or one that may not.
+    /// The API key is missing, is invalid, or lacks permission.
     Auth = 6,
 }
 
@@ -43,8 +40,9 @@ pub(crate) struct Failure {
     /// `SCREAMING_CASE` reason of the server, if it gave one.
     reason: Option<String>,
     details: Vec<String>,
+    /// What to do next. Empty if the message already says everything.
     next: String,
-    /// The reader of stdout went away: there is nobody to tell.
+    /// Set if stdout is a closed pipe, which is not reported.
     silent: bool,
 }
 
@@ -76,49 +74,44 @@ impl Failure {
             let what = line.split_once(": ").map_or(line.as_str(), |(_, what)| what);
             !message.contains(what)
         });
-        let exit = match status.code() {
-            _ if lost => Exit::Unavailable,
-            Code::InvalidArgument if names_id(&details) => Exit::Usage,
-            code => exit_of(code),
-        };
+        let code = if lost { Code::Unavailable } else { status.code() };
         Self {
-            exit,
+            exit: exit_of(code),
             message,
-            next: next_step(if lost { Code::Unavailable } else { status.code() }, reason.as_deref()),
+            next: next_step(code, reason.as_deref().unwrap_or_default()).to_owned(),
             details: lines,
             reason,
             silent: false,
         }
     }
 
-    /// The node answered without what was asked for.
+    /// Returns the failure for a response that lacks a required field.
     pub(crate) fn incomplete(attempted: &str) -> Self {
-        let message = format!("{attempted}: the answer lacks what was asked for");
-        Self::new(Exit::Failed, message, "use the `fanfare` of the node's version")
+        let message = format!("{attempted}: the response is incomplete");
+        Self::new(Exit::Failed, message, "use the same Fanfare version as the node")
     }
 
     pub(crate) fn from_connect(error: ConnectError) -> Self {
         let (exit, next) = match &error {
             ConnectError::Address { .. } => {
-                (Exit::Usage, "give --addr as https://HOST:PORT or http://HOST:PORT")
+                (Exit::Usage, "pass --addr as https://HOST:PORT or http://HOST:PORT")
             }
             ConnectError::MixedSchemes { .. } => {
-                (Exit::Usage, "give all addresses with https://, or all with http://")
+                (Exit::Usage, "use the same scheme, https:// or http://, for all addresses")
             }
-            ConnectError::Key => (Exit::Usage, "copy the key again: it is printable ASCII without blanks"),
+            ConnectError::Key => (Exit::Usage, "check the key: it must be printable ASCII without spaces"),
             ConnectError::Authorities => {
-                (Exit::Usage, "name a PEM file of certificates with --ca or FANFARE_CA")
+                (Exit::Usage, "pass a PEM file of CA certificates with --ca or FANFARE_CA")
             }
             ConnectError::Unreachable { .. } => (
                 Exit::Unavailable,
-                "start a node with `fanfare dev`, or name another with --addr or FANFARE_ADDR",
+                "start a node with `fanfare dev`, or set the address with --addr or FANFARE_ADDR",
             ),
-            ConnectError::Encrypted { .. } => {
-                (Exit::Usage, "give the address with https:// instead of http://")
-            }
-            ConnectError::Unanswered { .. } => {
-                (Exit::Unavailable, "check that it is a node's gRPC port; one with TLS needs https://")
-            }
+            ConnectError::Encrypted { .. } => (Exit::Usage, "use https:// instead of http:// in the address"),
+            ConnectError::Unanswered { .. } => (
+                Exit::Unavailable,
+                "check that this is the node's gRPC port, and use https:// if it has TLS enabled",
+            ),
             ConnectError::Tls { source, .. } => tls_next_step(source),
         };
         Self::new(exit, with_sources(&error), next)
@@ -127,25 +120,26 @@ impl Failure {
     pub(crate) fn from_context(error: &ContextError) -> Self {
         let (exit, next) = match error {
             ContextError::NoHome => {
-                (Exit::Failed, "name a file with FANFARE_CONTEXT_FILE, or give --addr and --key".into())
+                (Exit::Failed, "set FANFARE_CONTEXT_FILE, or pass --addr and --key".into())
             }
             ContextError::Read { path, .. } | ContextError::Write { path, .. } => (
                 Exit::Failed,
                 format!(
-                    "check the rights of {}, or name another file with FANFARE_CONTEXT_FILE",
+                    "check the permissions of {}, or set FANFARE_CONTEXT_FILE to another file",
                     path.display()
                 ),
             ),
             ContextError::Parse { path, .. } => (
                 Exit::Failed,
                 format!(
-                    "mend {} (current = \"NAME\"; below [contexts.NAME]: addr = \"http://HOST:PORT\", key = \"KEY\") or move it away",
+                    "fix or remove {}; it needs current = \"NAME\" and a [contexts.NAME] table with addr and key",
                     path.display()
                 ),
             ),
-            ContextError::Unknown { .. } => {
-                (Exit::NotFound, "see `fanfare context list`, or save one with `fanfare context add`".into())
-            }
+            ContextError::Unknown { .. } => (
+                Exit::NotFound,
+                "run `fanfare context list`, or add the context with `fanfare context add`".into(),
+            ),
             ContextError::Exists { .. } => {
                 (Exit::Conflict, "choose another name, or overwrite it with --replace".into())
             }
@@ -156,7 +150,7 @@ impl Failure {
 
     pub(crate) fn from_output(error: io::Error) -> Self {
         let silent = error.kind() == io::ErrorKind::BrokenPipe;
-        let failure = Self::new(Exit::Failed, format!("write to stdout: {error}"), "check where stdout goes");
+        let failure = Self::new(Exit::Failed, format!("write to stdout: {error}"), "");
         Self { silent, ..failure }
     }
 
@@ -169,16 +163,16 @@ impl Failure {
         Self { message: format!("{what}: {}", self.message), ..self }
     }
 
-    /// Another next step, if the failure is of this kind.
+    /// Replaces the hint if the failure has this exit code.
     pub(crate) fn or_next(self, exit: Exit, next: impl FnOnce() -> String) -> Self {
         if self.exit == exit { Self { next: next(), ..self } } else { self }
     }
 
-    /// Prints the failure of one of many, such as `line 7`, to stderr.
-    pub(crate) fn report_one(&self, format: Format, unit: &str, number: u64) {
+    /// Prints the failure of one input line to stderr.
+    pub(crate) fn report_one(&self, format: Format, line: u64) {
         match format {
-            Format::Json => say(&self.as_json(Some((unit, number)))),
-            Format::Table => say(&format!("{unit} {number}: {}", self.summary())),
+            Format::Json => say(&self.as_json(Some(line))),
+            Format::Table => say(&format!("line {line}: {}", self.summary())),
         }
     }
 
@@ -202,32 +196,26 @@ impl Failure {
     }
 
     fn print(&self) {
-        let colored = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
         let reason = self.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
-        if colored {
-            // Written past `say`, which would strip the colour; the message itself still goes through it.
-            eprint!("\u{1b}[31merror:\u{1b}[0m ");
-            say(&format!("{}{reason}", self.message));
-        } else {
-            say(&format!("error: {}{reason}", self.message));
-        }
+        say_labelled("error: ", AnsiColor::Red.on_default().bold(), &format!("{}{reason}", self.message));
         for detail in &self.details {
             say(&format!("  {detail}"));
         }
-        say(&format!("next: {}", self.next));
+        if !self.next.is_empty() {
+            say_labelled("next: ", AnsiColor::Cyan.on_default().bold(), &self.next);
+        }
     }
 
-    /// `place` is the one of many that failed.
-    fn as_json(&self, place: Option<(&str, u64)>) -> String {
+    fn as_json(&self, line: Option<u64>) -> String {
         let mut error = json!({
             "exit": self.exit as u8,
             "reason": self.reason,
             "message": self.message,
             "details": self.details,
-            "next": self.next,
+            "next": Some(&self.next).filter(|next| !next.is_empty()),
         });
-        if let Some((unit, number)) = place {
-            error[unit] = number.into();
+        if let Some(line) = line {
+            error["line"] = line.into();
         }
         json!({ "error": error }).to_string()
     }
@@ -235,6 +223,7 @@ impl Failure {
 
 fn exit_of(code: Code) -> Exit {
     match code {
+        Code::InvalidArgument => Exit::Usage,
         Code::NotFound => Exit::NotFound,
         Code::AlreadyExists | Code::FailedPrecondition | Code::Aborted | Code::OutOfRange => Exit::Conflict,
         Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted => Exit::Unavailable,
@@ -242,55 +231,55 @@ fn exit_of(code: Code) -> Exit {
         Code::Ok
         | Code::Cancelled
         | Code::Unknown
-        | Code::InvalidArgument
         | Code::Unimplemented
         | Code::Internal
         | Code::DataLoss => Exit::Failed,
     }
 }
 
-/// Exit code and next step where no TLS connection was made.
+/// Returns the exit code and hint for a failed TLS handshake.
 fn tls_next_step(error: &TlsError) -> (Exit, &'static str) {
     match error {
         TlsError::Plaintext => (
             Exit::Usage,
-            "give the node a certificate (listen.tls), or the address with http://: the key is then sent in clear",
+            "enable TLS on the node (listen.tls), or use http://, which sends the API key unencrypted",
         ),
-        TlsError::UnknownIssuer => (
-            Exit::Failed,
-            "name the PEM file of the authority that signed the node's certificate with --ca or FANFARE_CA",
-        ),
+        TlsError::UnknownIssuer => {
+            (Exit::Failed, "pass the CA that signed the node's certificate with --ca or FANFARE_CA")
+        }
         TlsError::WrongName(_) => (
             Exit::Failed,
-            "use a name that the certificate has, or give the node one with this name (subjectAltName)",
+            "connect with a host name from the certificate, or add this name to its subjectAltName",
         ),
-        TlsError::Expired(_) => (Exit::Failed, "give the node a new certificate; it needs no restart"),
+        TlsError::Expired(_) => (Exit::Failed, "install a new certificate on the node; no restart is needed"),
         TlsError::Certificate(_) => (
             Exit::Failed,
-            "give the node a certificate that an authority signed for a server, and check this machine's clock",
+            "check that the node has a CA-signed server certificate, and that this machine's clock is correct",
         ),
-        TlsError::Handshake(_) | TlsError::Timeout => (
-            Exit::Unavailable,
-            "check that it is a node's gRPC port, and that nothing between intercepts TLS",
-        ),
+        TlsError::Handshake(_) | TlsError::Timeout => {
+            (Exit::Unavailable, "check that this is the node's gRPC port, and that no proxy intercepts TLS")
+        }
     }
 }
 
-fn next_step(code: Code, reason: Option<&str>) -> String {
-    let step = match (reason.unwrap_or_default(), code) {
+/// Returns a hint, or an empty string if there is nothing to add to the node's message.
+fn next_step(code: Code, reason: &str) -> &'static str {
+    match (reason, code) {
         ("EVENT_TYPE_UNKNOWN", _) => {
-            "see the types with `fanfare type list`, or add it with `fanfare type create NAME`"
+            "run `fanfare type list`, or create the type with `fanfare type create NAME`"
         }
         ("SCHEMA_VIOLATION", _) => {
-            "fix the data; `fanfare type get TYPE` names its schema, `fanfare schema get ID --version 0` shows it"
+            "find the schema with `fanfare type get TYPE`, and print it with `fanfare schema get ID --version 0`"
         }
-        ("ETAG_MISMATCH", _) => "it changed meanwhile: get it again, then repeat the change",
-        ("EVENT_TOO_LARGE", _) => "send less, or keep the large part elsewhere and publish where it is",
+        ("ETAG_MISMATCH", _) | (_, Code::Aborted) => {
+            "the resource was changed concurrently; review it and try again"
+        }
+        ("EVENT_TOO_LARGE", _) => "store the large data elsewhere and publish a reference to it",
         ("NO_LEADER", _) => {
-            "repeat in a moment; a publish with the same --id and --source is not stored twice"
+            "try again shortly; publishing with the same --id and --source does not create a duplicate"
         }
         ("DISK_FULL", _) => {
-            "free space on the node's disk, or let it keep less: storage.retention, storage.retention_bytes"
+            "free disk space on the node, or lower storage.retention or storage.retention_bytes"
         }
         (
             "SINKS_LIMIT"
@@ -299,44 +288,30 @@ fn next_step(code: Code, reason: Option<&str>) -> String {
             | "SCHEMAS_LIMIT"
             | "BYTES_OF_SCHEMA_DOCUMENTS_LIMIT",
             _,
-        ) => "delete what is not needed, or have an operator raise it: `fanfare account limits`",
+        ) => "delete unused resources, or ask an operator to raise the limit with `fanfare account limits`",
         ("RETAINED_BYTES_LIMIT", _) => {
-            "deliver or delete what fills the log, publish less, or raise limits.retained_percent"
+            "clear the delivery backlog, publish less, or raise limits.retained_percent"
         }
-        (_, Code::InvalidArgument) => "correct what is named above and repeat",
-        ("SINK_UNKNOWN", _) => "see the sinks with `fanfare sink list`",
-        ("SUBSCRIPTION_UNKNOWN", _) => "see the subscriptions with `fanfare subscription list`",
-        ("SCHEMA_UNKNOWN", _) => "see the schemas with `fanfare schema list`",
-        ("DEAD_LETTER_UNKNOWN", _) => "see the dead letters with `fanfare deadletter list`",
-        ("REDRIVE_UNKNOWN", _) => "see the redrives with `fanfare deadletter redrives`",
-        ("OFFSET_AHEAD", _) => "begin at an offset that exists, or with the next event: --from latest",
-        (_, Code::NotFound) => "check the name or id; the `list` of its kind shows what exists",
-        (_, Code::AlreadyExists) => "use another name or id, or get the one that exists",
-        (_, Code::FailedPrecondition) => "change the state that is named above, then repeat",
-        (_, Code::Aborted) => "read it again, then repeat",
-        (_, Code::OutOfRange) => "start at what is still kept: --from earliest",
-        (_, Code::ResourceExhausted) => "wait as told above, then repeat",
-        (_, Code::Unavailable) => "check that the node runs (`fanfare dev` starts one) and repeat",
+        ("SINK_UNKNOWN", _) => "run `fanfare sink list` to see the existing sinks",
+        ("SUBSCRIPTION_UNKNOWN", _) => "run `fanfare subscription list` to see the existing subscriptions",
+        ("SCHEMA_UNKNOWN", _) => "run `fanfare schema list` to see the existing schemas",
+        ("DEAD_LETTER_UNKNOWN", _) => "run `fanfare deadletter list` to see the existing dead letters",
+        ("REDRIVE_UNKNOWN", _) => "run `fanfare deadletter redrives` to see recent redrives",
+        ("OFFSET_AHEAD", _) => "use an existing offset, or --from latest to start with the next event",
+        (_, Code::OutOfRange) => "use --from earliest to start with the oldest retained event",
+        (_, Code::Unavailable) => "check that the node is running, and try again",
         (_, Code::DeadlineExceeded) => {
-            "the outcome is unknown: repeat with the same --id and --source, or raise --timeout-seconds"
+            "the request may have succeeded; check before you retry, or increase --request-timeout"
         }
         (_, Code::Unauthenticated) => {
-            "give a key with --key or FANFARE_KEY; the context's key is sent only to the context's address"
+            "pass an API key with --key or FANFARE_KEY; a context's key is sent only to that context's address"
         }
-        (_, Code::PermissionDenied) => "use a key that may do this",
-        (_, Code::Unimplemented) => "the node is of another version: use the `fanfare` that runs it",
-        (_, Code::DataLoss) => "call the operator: stored data is damaged; the node's log names the file",
-        (_, Code::Ok | Code::Cancelled | Code::Unknown | Code::Internal) => {
-            "repeat it; if it stays, the node's log says more"
-        }
-    };
-    step.to_owned()
-}
-
-/// True if an id on the command line is at fault, which is then no id at all.
-fn names_id(details: &ErrorDetails) -> bool {
-    let mut violations = details.bad_request().into_iter().flat_map(|bad| &bad.field_violations);
-    violations.any(|violation| violation.field == "id" || violation.field.ends_with("_id"))
+        (_, Code::PermissionDenied) => "run `fanfare key create --help` to see what each role can do",
+        (_, Code::Unimplemented) => "use the same Fanfare version as the node",
+        (_, Code::DataLoss) => "stored data is corrupt; ask the operator to check the node's log",
+        (_, Code::Unknown | Code::Internal) => "check the node's log for details",
+        _ => "",
+    }
 }
 
 fn detail_lines(details: &ErrorDetails) -> Vec<String> {
@@ -364,7 +339,7 @@ fn detail_lines(details: &ErrorDetails) -> Vec<String> {
         lines.extend(metadata);
     }
     if let Some(delay) = details.retry_info().and_then(|info| info.retry_delay) {
-        lines.push(format!("a retry can help after {} ms", delay.as_millis()));
+        lines.push(format!("retry after {} ms", delay.as_millis()));
     }
     lines
 }

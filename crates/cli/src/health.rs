@@ -1,4 +1,4 @@
-//! `fanfare health`: readiness of a node by exit code, for health checks that can only run a program.
+//! `fanfare health`: reports a node's readiness through the exit code, for health checks that run a command.
 
 use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
@@ -9,7 +9,7 @@ use crate::{
     session::Session,
 };
 
-/// Succeeds if the node takes events. Needs no key.
+/// Succeeds if the node accepts events. Needs no API key.
 pub(crate) async fn run(session: &Session) -> Result<(), Failure> {
     let check = async |client: fanfare_client::Client| {
         let request = client.request(HealthCheckRequest::default());
@@ -17,12 +17,8 @@ pub(crate) async fn run(session: &Session) -> Result<(), Failure> {
     };
     let status = session.call("check the node's health", check).await?.status();
     if status != ServingStatus::Serving {
-        let message = format!("the node refuses events: {}", status.as_str_name());
-        return Err(Failure::new(
-            Exit::Unavailable,
-            message,
-            "its log says why, and when it takes them again",
-        ));
+        let message = format!("the node is not accepting events: {}", status.as_str_name());
+        return Err(Failure::new(Exit::Unavailable, message, "check the node's log for the reason"));
     }
     session.output.object(&serde_json::json!({ "status": status.as_str_name() }))
 }

@@ -1,12 +1,14 @@
 //! `fanfare key`: API keys of an account.
 
+use std::time::{Duration, SystemTime};
+
 use clap::{Args, Subcommand, ValueEnum};
 use fanfare_client::Client;
 use fanfare_proto::v1;
 use jiff::Timestamp;
 
 use crate::{
-    age::{millis_until, relative},
+    age::{millis_until, parse_duration, parse_proto_duration, relative},
     failure::Failure,
     output::OutputRecord,
     page::Limit,
@@ -16,57 +18,64 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum KeyCommand {
-    /// Make a key and show it, once
+    /// Create an API key; its secret is shown only once
     Create(CreateKeyArguments),
-    /// Show one key, without its secret
-    Get { id: String },
-    /// List the keys of an account, with the last ones that ended
+    /// Show an API key, without its secret
+    Get {
+        /// Key ID
+        id: String,
+    },
+    /// List an account's API keys, including recently revoked and expired ones
     List {
-        /// Id of the account: an admin's key may name a subaccount, an operator's any [default: the key's own]
-        #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
+        /// Name or ID of the account; admins can choose a subaccount, and operators any account [default: your account]
+        #[arg(long, default_value = "", hide_default_value = true)]
         account: String,
         #[command(flatten)]
         limit: Limit,
     },
-    /// Replace a key by a new one of the same rights; the old one stays valid for a while
+    /// Replace an API key with a new one that has the same role
     Rotate {
-        /// The key's id
+        /// Key ID
         id: String,
-        /// How long the old key stays valid; 0 ends it at once
-        #[arg(long, value_name = "HOURS", default_value_t = 24, value_parser = clap::value_parser!(u16).range(..=720))]
-        expire_after_hours: u16,
+        /// How long the old key stays valid, at most 30d; 0 revokes it immediately
+        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_proto_duration)]
+        expire_after: prost_types::Duration,
     },
-    /// End a key at once, and its open streams within 5 s
-    Revoke { id: String },
+    /// Revoke an API key; its open streams close within 5 seconds
+    Revoke {
+        /// Key ID
+        id: String,
+    },
 }
 
 #[derive(Args, Debug)]
 pub struct CreateKeyArguments {
-    /// Rights of the key
+    /// What the key is allowed to do
     #[arg(long, value_enum)]
     role: RoleArgument,
-    /// Id of the account that gets it: an admin's key may name a subaccount, an operator's any [default: the key's own]
-    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
+    /// Name or ID of the account; admins can choose a subaccount, and operators any account [default: your account]
+    #[arg(long, default_value = "", hide_default_value = true)]
     account: String,
+    /// Free-form description
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     description: String,
-    /// Make the account's auth token, as Twilio has it: webhooks that sign as their account are signed with it
+    /// Use the key as the account's Twilio-style auth token, which signs webhooks that have --sign-as-account
     #[arg(long)]
     signs_webhooks: bool,
-    /// End the key after so many days [default: never]
-    #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u16).range(1..))]
-    expire_after_days: Option<u16>,
+    /// How long the key stays valid, such as 90d [default: forever]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    expire_after: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum RoleArgument {
-    /// An admin who also makes accounts, and has the keys of every account
+    /// Manage the cluster, all accounts and their API keys, in addition to what an admin can do
     Operator,
-    /// Everything in its own account, its keys included
+    /// Manage everything in its own account, including API keys
     Admin,
-    /// Publishes events
+    /// Publish events
     Publisher,
-    /// Reads events, the catalog, deliveries and dead letters
+    /// Read events, configuration, delivery logs and dead letters
     Reader,
 }
 
@@ -101,14 +110,14 @@ impl OutputRecord for v1::ApiKey {
     }
 }
 
-/// Rest of the key's life.
+/// Describes whether the key is active, and when it expires.
 fn state(key: &v1::ApiKey, now: Timestamp) -> String {
     if let Some(revoked) = millis_until(key.revoke_time.as_ref(), now) {
         return format!("revoked {}", relative(revoked));
     }
     match millis_until(key.expire_time.as_ref(), now) {
-        None => "live".to_owned(),
-        Some(left) if left > 0 => format!("live, expires {}", relative(left)),
+        None => "active".to_owned(),
+        Some(left) if left > 0 => format!("active, expires {}", relative(left)),
         Some(past) => format!("expired {}", relative(past)),
     }
 }
@@ -118,18 +127,15 @@ pub(crate) async fn run(command: KeyCommand, session: &Session) -> Result<(), Fa
         KeyCommand::Create(arguments) => create(arguments, session).await,
         KeyCommand::Get { id } => get(id, session).await,
         KeyCommand::List { account, limit } => list(&account, &limit, session).await,
-        KeyCommand::Rotate { id, expire_after_hours } => rotate(id, expire_after_hours, session).await,
+        KeyCommand::Rotate { id, expire_after } => rotate(id, expire_after, session).await,
         KeyCommand::Revoke { id } => revoke(id, session).await,
     }
 }
 
 async fn create(arguments: CreateKeyArguments, session: &Session) -> Result<(), Failure> {
-    let CreateKeyArguments { role, account, description, signs_webhooks, expire_after_days } = arguments;
+    let CreateKeyArguments { role, account, description, signs_webhooks, expire_after } = arguments;
     let attempted = "create key";
-    let expire_time = expire_after_days.map(|days| prost_types::Timestamp {
-        seconds: Timestamp::now().as_second() + i64::from(days) * 86_400,
-        nanos: 0,
-    });
+    let expire_time = expire_after.map(|lifetime| (SystemTime::now() + lifetime).into());
     let role = v1::Role::from(role).into();
     let key = v1::ApiKey {
         description,
@@ -153,12 +159,12 @@ async fn create(arguments: CreateKeyArguments, session: &Session) -> Result<(), 
 /// Explains what to do with a new key. A retried request returns no secret, because the node stores only a hash.
 fn explain_secret(key: &v1::ApiKey, secret: &str) {
     if secret.is_empty() {
-        say("the key was made, but the answer that had it was lost");
-        say(&format!("next: fanfare key rotate {} --expire-after-hours 0", key.id));
+        say("the key was created, but the response with its secret was lost");
+        say(&format!("next: fanfare key rotate {} --expire-after 0", key.id));
     } else {
-        say("keep the key: it is not shown again");
+        say("save the secret now: it cannot be shown again");
         say(
-            "next: send it as `authorization: Bearer KEY`, or save it with `fanfare context add NAME --addr URL --key-file -`",
+            "next: send it as `Authorization: Bearer SECRET`, or pipe it to `fanfare context add NAME --addr URL`",
         );
     }
 }
@@ -184,11 +190,11 @@ async fn list(account: &str, limit: &Limit, session: &Session) -> Result<(), Fai
     session.output.list(&keys)
 }
 
-async fn rotate(id: String, expire_after_hours: u16, session: &Session) -> Result<(), Failure> {
+async fn rotate(id: String, expire_after: prost_types::Duration, session: &Session) -> Result<(), Failure> {
     let attempted = format!("rotate key {id}");
     let request = v1::RotateApiKeyRequest {
         id,
-        expire_after: Some(prost_types::Duration { seconds: i64::from(expire_after_hours) * 3600, nanos: 0 }),
+        expire_after: Some(expire_after),
         etag: String::new(),
         request_id: Client::request_id(),
     };
@@ -220,8 +226,8 @@ mod tests {
         let now = Timestamp::from_second(1_000_000).unwrap();
         let at = |seconds: i64| Some(prost_types::Timestamp { seconds: 1_000_000 + seconds, nanos: 0 });
         let table = [
-            (None, None, "live"),
-            (at(7200), None, "live, expires in 2h 0m"),
+            (None, None, "active"),
+            (at(7200), None, "active, expires in 2h 0m"),
             (at(-60), None, "expired 1m 0s ago"),
             (at(7200), at(-5), "revoked 5s ago"),
         ];

@@ -1,7 +1,6 @@
-//! Operator and developer client, client library and load generator.
+//! The command-line client. It uses only the public API.
 //!
-//! Talks to a node through its public API alone. Data goes to stdout, everything else to stderr; an
-//! error ends with what to do next. The binary `fanfare` runs [`Command`] beside its own commands.
+//! Data goes to stdout and everything else to stderr. The `fanfare` binary runs [`Command`] alongside its own commands.
 
 pub mod context;
 
@@ -32,6 +31,7 @@ mod status;
 mod subscription;
 
 mod age;
+mod names;
 mod page;
 mod signature;
 mod start;

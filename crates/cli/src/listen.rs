@@ -1,7 +1,7 @@
-//! `fanfare listen`: new events on the terminal, or forwarded to a server under development.
+//! `fanfare listen`: prints new events, or forwards them to a development server.
 //!
-//! Forwarding signs with a secret that stays the same for this context, so that the receiver is configured
-//! once. It is an aid for developing: an event is tried once, and nothing is remembered.
+//! Forwarded events are signed with a saved secret, so the receiver needs to be configured only once. Each event is
+//! attempted once, and no position is stored.
 
 use std::{
     error::Error,
@@ -44,13 +44,13 @@ const SECRET_FILE: &str = "webhook-secret";
 
 #[derive(Args, Debug)]
 pub struct ListenArguments {
-    /// Only this event type; may be repeated
+    /// Filter by event type; can be repeated
     #[arg(long = "type", value_name = "TYPE")]
     types: Vec<String>,
-    /// POST each event, signed, to this URL; http:// may be left out, and localhost before a port
+    /// Send each event to this URL as a signed webhook; localhost:3000/hook and 3000 also work
     #[arg(long, value_name = "URL", value_parser = forward_target)]
     forward_to: Option<Url>,
-    /// Send earlier events again first: from earliest, a time (RFC 3339), or a position as PARTITION@OFFSET
+    /// Where to start: latest, earliest, an age such as 1h, an RFC 3339 time, or PARTITION@OFFSET
     #[arg(long, value_name = "START", default_value = "latest")]
     from: StartArgument,
 }
@@ -84,8 +84,8 @@ pub(crate) async fn run(arguments: ListenArguments, session: &Session) -> Result
         let Some(response) = response else {
             return Err(Failure::new(
                 Exit::Unavailable,
-                "the node ended the stream",
-                "start listening again",
+                "the node closed the stream",
+                "run the command again, with --from to catch up on missed events",
             ));
         };
         for stored in &response.events {
@@ -99,12 +99,12 @@ pub(crate) async fn run(arguments: ListenArguments, session: &Session) -> Result
 }
 
 fn greet(types: &[String], forwarder: Option<&Forwarder>) {
-    let of = if types.is_empty() { "every type".to_owned() } else { types.join(", ") };
+    let of = if types.is_empty() { "any type".to_owned() } else { types.join(", ") };
     if let Some(forwarder) = forwarder {
         say(&format!("forwarding to {}", forwarder.target));
-        say(&format!("signing secret {} (stable for this context)", forwarder.secret.expose()));
+        say(&format!("signing secret: {} (reused on later runs)", forwarder.secret.expose()));
     }
-    say(&format!("waiting for events of {of}; ctrl-c ends"));
+    say(&format!("waiting for events of {of}; press Ctrl-C to stop"));
 }
 
 async fn show(
@@ -154,8 +154,8 @@ struct Forwarder {
 impl Forwarder {
     fn new(target: Url, secret: Secret) -> Result<Self, Failure> {
         let connector = HttpsConnectorBuilder::new().with_native_roots().map_err(|error| {
-            let message = format!("read the certificates that this machine trusts: {error}");
-            Failure::new(Exit::Failed, message, "install them, such as the package ca-certificates")
+            let message = format!("cannot load the system's root certificates: {error}");
+            Failure::new(Exit::Failed, message, "install them, for example from the ca-certificates package")
         })?;
         let connector = connector.https_or_http().enable_http1().build();
         Ok(Self { http: HttpClient::builder(TokioExecutor::new()).build(connector), target, secret })
@@ -172,7 +172,7 @@ impl Forwarder {
             .header("webhook-timestamp", unix_seconds)
             .header("webhook-signature", self.secret.sign(id, unix_seconds, &body))
             .body(Full::new(Bytes::from(body)))
-            .map_err(|_| "not sent: the event's id cannot be a header".to_owned())?;
+            .map_err(|_| "not sent: the event ID is not a valid header value".to_owned())?;
         let exchange = async {
             let response = self.http.request(request).await.map_err(|error| refused(&error))?;
             let status = response.status().as_u16();
@@ -180,14 +180,14 @@ impl Forwarder {
             drop(Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await);
             Ok(status)
         };
-        tokio::time::timeout(FORWARD_TIMEOUT, exchange).await.unwrap_or_else(|_| Err("no answer".to_owned()))
+        tokio::time::timeout(FORWARD_TIMEOUT, exchange).await.unwrap_or_else(|_| Err("timed out".to_owned()))
     }
 }
 
 fn refused(error: &hyper_util::client::legacy::Error) -> String {
     let innermost = std::iter::successors(error.source(), |&error| error.source()).last();
     match innermost {
-        Some(cause) if error.is_connect() => format!("no connection: {cause}; is the server running?"),
+        Some(cause) if error.is_connect() => format!("cannot connect: {cause}; is the server running?"),
         _ => error.to_string(),
     }
 }
@@ -202,7 +202,7 @@ fn forward_target(text: &str) -> Result<Url, String> {
         _ if text.contains("://") => text.to_owned(),
         _ => format!("http://{text}"),
     };
-    let url: Url = with_scheme.parse().map_err(|error| format!("not a URL: {error}"))?;
+    let url: Url = with_scheme.parse().map_err(|error| format!("invalid URL: {error}"))?;
     if !matches!(url.scheme(), "http" | "https") || text.starts_with('/') {
         return Err("expected an address such as localhost:3000/hook or https://host/hook".to_owned());
     }
@@ -216,14 +216,14 @@ fn clock() -> String {
 /// The context's secret; made on first use.
 fn stable_secret(directory: Option<&Path>) -> Result<Secret, Failure> {
     let Some(directory) = directory else {
-        say("no home directory is known: the signing secret is for this run only");
+        say("HOME is not set, so the signing secret cannot be saved for later runs");
         return Ok(Secret::random());
     };
     let path = directory.join(SECRET_FILE);
     match fs::read_to_string(&path) {
         Ok(text) => Secret::parse(&text).ok_or_else(|| {
-            let message = format!("{} does not hold a signing secret", path.display());
-            Failure::new(Exit::Failed, message, "remove the file; the next run makes a new secret")
+            let message = format!("{} does not contain a valid signing secret", path.display());
+            Failure::new(Exit::Failed, message, "delete the file to generate a new secret")
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let secret = Secret::random();
@@ -236,8 +236,8 @@ fn stable_secret(directory: Option<&Path>) -> Result<Secret, Failure> {
 }
 
 fn secret_file_failure(verb: &str, path: &Path, error: &io::Error) -> Failure {
-    let message = format!("{verb} signing secret {}: {error}", path.display());
-    Failure::new(Exit::Failed, message, "name a writable folder with FANFARE_CONTEXT_FILE")
+    let message = format!("cannot {verb} signing secret {}: {error}", path.display());
+    Failure::new(Exit::Failed, message, "set FANFARE_CONTEXT_FILE to a path in a writable directory")
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::{
     io::{self, Write},
 };
 
+use anstyle::{AnsiColor, Style};
 use fanfare_api::{
     ApiMessage, FieldExt,
     json::{MessageJson, to_json},
@@ -19,7 +20,7 @@ use serde_json::value::RawValue;
 use crate::{
     age::time_with_age,
     failure::Failure,
-    terminal::{Format, printable, say},
+    terminal::{Format, has_color, printable, say},
 };
 
 /// A row of a list. Only the choice of columns is written by hand.
@@ -28,9 +29,16 @@ pub(crate) trait OutputRecord {
     const COLUMNS: &'static [&'static str];
     /// Returns one cell for each column.
     fn row(&self) -> Vec<String>;
+    /// Returns the heading of a column and the colour of its cell in this row.
+    fn highlight(&self) -> Option<(&'static str, AnsiColor)> {
+        None
+    }
 }
 
-/// Stdout in the chosen format.
+/// Display names by ID.
+pub(crate) type Names = BTreeMap<String, String>;
+
+/// Writes to stdout in the chosen format.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
     format: Format,
@@ -54,7 +62,7 @@ impl Output {
         if self.is_json() {
             return self.line(&to_json(message));
         }
-        self.rows(message_rows("", &message.to_dynamic(), Timestamp::now()))
+        write_fields(&message_rows("", &message.to_dynamic(), Timestamp::now()))
     }
 
     /// Writes an object that is not an API message, in the same way as [`Self::record`].
@@ -63,7 +71,7 @@ impl Output {
         if self.is_json() {
             return self.line(&json);
         }
-        self.rows(object_rows(&json, Timestamp::now()))
+        write_fields(&object_rows(&json, Timestamp::now()))
     }
 
     /// Writes messages as a table, or as one JSON object per line.
@@ -71,14 +79,20 @@ impl Output {
         if self.is_json() {
             return messages.iter().try_for_each(|message| self.record(message));
         }
-        self.table(messages)
+        self.table(messages, &Names::new())
     }
 
-    /// Writes a table, regardless of the format.
-    pub(crate) fn table<T: OutputRecord>(self, records: &[T]) -> Result<(), Failure> {
+    /// Writes a table, regardless of the format. IDs that are in `names` are replaced by their names.
+    pub(crate) fn table<T: OutputRecord>(self, records: &[T], names: &Names) -> Result<(), Failure> {
         let mut rows = vec![T::COLUMNS.iter().map(|&heading| heading.to_owned()).collect()];
-        rows.extend(records.iter().map(T::row));
-        self.rows(rows)
+        let named = |cell: String| names.get(&cell).filter(|name| !name.is_empty()).cloned().unwrap_or(cell);
+        rows.extend(records.iter().map(|record| record.row().into_iter().map(named).collect()));
+        let style = |row: usize, column: usize| match row.checked_sub(1).map(|row| records[row].highlight()) {
+            None => Style::new().bold(),
+            Some(Some((heading, color))) if heading == T::COLUMNS[column] => color.on_default(),
+            Some(_) => Style::new(),
+        };
+        write_rows(&rows, style)
     }
 
     /// Reports a completed action: `response` as JSON, or `summary` on stderr.
@@ -90,36 +104,51 @@ impl Output {
         Ok(())
     }
 
-    /// One line as it is, but for control characters, which could command the terminal.
+    /// Writes one line, with control characters replaced.
     pub(crate) fn line(self, line: &str) -> Result<(), Failure> {
-        let mut stdout = io::stdout().lock();
-        writeln!(stdout, "{}", printable(line)).and_then(|()| stdout.flush()).map_err(Failure::from_output)
+        write_line(&printable(line))
     }
 
-    /// Text of several lines.
+    /// Writes multi-line text.
     pub(crate) fn text(self, text: &str) -> Result<(), Failure> {
         text.lines().try_for_each(|line| self.line(line))
     }
-
-    fn rows(self, rows: Vec<Vec<String>>) -> Result<(), Failure> {
-        aligned(&rows).iter().try_for_each(|line| self.line(line))
-    }
 }
 
-/// One line of JSON.
+fn write_fields(rows: &[Vec<String>]) -> Result<(), Failure> {
+    write_rows(rows, |_, column| if column == 0 { Style::new().bold() } else { Style::new() })
+}
+
+fn write_rows(rows: &[Vec<String>], style: impl Fn(usize, usize) -> Style) -> Result<(), Failure> {
+    let has_color = has_color(&io::stdout());
+    let lines = aligned(rows, |row, column| if has_color { style(row, column) } else { Style::new() });
+    lines.iter().try_for_each(|line| write_line(line))
+}
+
+fn write_line(line: &str) -> Result<(), Failure> {
+    let mut stdout = io::stdout().lock();
+    writeln!(stdout, "{line}").and_then(|()| stdout.flush()).map_err(Failure::from_output)
+}
+
+/// Returns `value` as one line of JSON.
 pub(crate) fn json_text(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("names are text and nothing else can fail")
 }
 
-fn aligned(rows: &[Vec<String>]) -> Vec<String> {
+/// Pads cells into columns. `style` is called with the row and column of each cell.
+fn aligned(rows: &[Vec<String>], style: impl Fn(usize, usize) -> Style) -> Vec<String> {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns)
         .map(|column| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max())
         .map(Option::unwrap_or_default)
         .collect();
     rows.iter()
-        .map(|row| {
-            let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:<width$}"));
+        .enumerate()
+        .map(|(index, row)| {
+            let cells = row.iter().enumerate().map(|(column, cell)| {
+                let (style, padding) = (style(index, column), widths[column] - cell.chars().count());
+                format!("{style}{}{style:#}{:padding$}", printable(cell), "")
+            });
             cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
         })
         .collect()
@@ -163,7 +192,7 @@ fn enum_name(values: &EnumDescriptor, number: i32) -> String {
         .to_lowercase()
 }
 
-/// The rows of one field for people: an object has one for each field of its own. What is empty has none.
+/// Returns one row for a non-empty value, or one row for each non-empty member if the value is an object.
 fn field_rows(name: &str, value: &RawValue, now: Timestamp) -> Vec<Vec<String>> {
     let row = |name: &str, value: &RawValue| {
         let is_empty = matches!(value.get(), "null" | "\"\"" | "[]" | "{}");
@@ -177,7 +206,7 @@ fn field_rows(name: &str, value: &RawValue, now: Timestamp) -> Vec<Vec<String>> 
     }
 }
 
-/// Text without its quotes, a time with its age, a list with commas, anything else as JSON.
+/// Formats a value for display: strings without quotes, times with their age, and lists separated by commas.
 fn cell(name: &str, value: &RawValue, now: Timestamp) -> String {
     if let Ok(text) = serde_json::from_str::<String>(value.get()) {
         let time = text.parse::<Timestamp>().ok().filter(|_| name.ends_with("Time") || name == "time");
@@ -189,7 +218,7 @@ fn cell(name: &str, value: &RawValue, now: Timestamp) -> String {
     }
 }
 
-/// Text of several lines, such as a certificate, would break the table.
+/// Shortens multi-line text, such as a certificate, which would break the table.
 fn first_line(text: &str) -> String {
     match text.split_once('\n') {
         Some((first, others)) if !others.is_empty() => {
@@ -199,7 +228,7 @@ fn first_line(text: &str) -> String {
     }
 }
 
-/// An object is shown as `name=value` for each of its fields.
+/// Formats a list item. An object is shown as `name=value` pairs.
 fn list_item(name: &str, value: &RawValue, now: Timestamp) -> String {
     match serde_json::from_str::<BTreeMap<String, Box<RawValue>>>(value.get()) {
         Ok(inner) => {
@@ -222,7 +251,9 @@ mod tests {
     #[test]
     fn columns_line_up_and_lines_do_not_end_in_blanks() {
         let rows = [["ID", "NAME"], ["é", "x"], ["longer", ""]].map(|row| row.map(str::to_owned).to_vec());
-        assert_eq!(aligned(&rows), ["ID      NAME", "é       x", "longer"]);
+        assert_eq!(aligned(&rows, |_, _| Style::new()), ["ID      NAME", "é       x", "longer"]);
+        let bold = aligned(&rows, |_, _| Style::new().bold());
+        assert_eq!(bold[1], "\u{1b}[1mé\u{1b}[0m       \u{1b}[1mx\u{1b}[0m");
     }
 
     #[test]

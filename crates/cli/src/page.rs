@@ -1,4 +1,4 @@
-//! Lists come in pages; a command shows them as one, up to a limit.
+//! Collects the pages of a list, up to a limit.
 
 use clap::Args;
 use tonic::Status;
@@ -6,17 +6,21 @@ use tonic::Status;
 use crate::terminal::say;
 
 const PAGE_SIZE_MAX: u32 = 1000;
+/// The limit for lists that are fetched only to look up names.
+pub(crate) const LOOKUP: Limit = Limit { limit: 10_000, is_lookup: true };
 
-/// Upper bound of the rows of a list.
+/// The maximum length of a list.
 #[derive(Args, Debug)]
 pub struct Limit {
-    /// Show at most so many
+    /// Maximum number of results
     #[arg(long, value_name = "COUNT", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) limit: u32,
+    #[arg(skip)]
+    is_lookup: bool,
 }
 
 impl Limit {
-    /// Asks `fetch` (page size, page token) for pages until the end or the limit, and says if there is more.
+    /// Calls `fetch` with a page size and page token until the list ends or the limit is reached.
     pub(crate) async fn collect<T>(
         &self,
         mut fetch: impl AsyncFnMut(u32, String) -> Result<(Vec<T>, String), Status>,
@@ -32,7 +36,9 @@ impl Limit {
                 return Ok(all);
             }
             if all.len() >= limit {
-                say(&format!("there are more: showing the first {limit}; raise --limit to see them"));
+                if !self.is_lookup {
+                    say(&format!("showing the first {limit} results; use --limit to see more"));
+                }
                 return Ok(all);
             }
             token = next;
@@ -54,8 +60,10 @@ mod tests {
     #[tokio::test]
     async fn a_list_is_whole_or_ends_at_its_limit() {
         for (count, limit, expected) in [(0, 10, 0), (5, 10, 5), (5, 3, 3), (4, 4, 4)] {
-            let all =
-                Limit { limit }.collect(async |size, token| page(count, size, token).await).await.unwrap();
+            let all = Limit { limit, is_lookup: false }
+                .collect(async |size, token| page(count, size, token).await)
+                .await
+                .unwrap();
             assert_eq!(all, (0..expected).collect::<Vec<_>>(), "{count} with limit {limit}");
         }
     }

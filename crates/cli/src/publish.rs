@@ -1,4 +1,4 @@
-//! `fanfare publish`: one event, the same event many times, or one event per line of stdin.
+//! `fanfare publish`: publishes one event, the same data many times, or one event for each JSON value on stdin.
 
 use std::{io, path::Path, time::Duration};
 
@@ -6,10 +6,11 @@ use clap::Args;
 use fanfare_api::{ApiMessage, json::MessageJson};
 use fanfare_client::{Acknowledgement, DEFAULT_SOURCE, EventBuilder, PublishStream, Stored, Wait};
 use fanfare_proto::{cloudevents::v1::CloudEvent, v1};
+use indicatif::ProgressBar;
 use jiff::Timestamp;
 use serde::Serialize;
 use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, BufReader, Stdin},
+    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader},
     sync::watch,
     task::JoinSet,
     time::{Instant, timeout},
@@ -17,15 +18,16 @@ use tokio::{
 use tonic_types::StatusExt;
 
 use crate::{
+    event_type::with_suggestion,
     failure::{Exit, Failure},
     output::{Output, json_text},
     session::Session,
-    terminal::say,
+    terminal::{is_stdin_piped, progress_bar, say},
 };
 
-/// A line of stdin and a file may be as long as a request.
+/// The size limit for a file or a value on stdin, which matches the request size limit.
 const INPUT_BYTES_MAX: u64 = 4 << 20;
-/// A wait for the node that is over sooner is not worth a word.
+/// Shorter waits for the node are not reported.
 const SHORT_WAIT: Duration = Duration::from_millis(300);
 
 #[derive(Args, Debug, Default)]
@@ -33,28 +35,28 @@ pub struct PublishArguments {
     /// Event type, such as com.acme.order.paid
     #[arg(value_name = "TYPE")]
     event_type: String,
-    /// JSON, @FILE, or - for one JSON value per line of stdin; no data if left out
-    #[arg(value_name = "JSON|@FILE|-")]
+    /// Event data, as JSON or @FILE [default: one event per line of stdin if it is piped, otherwise no data]
+    #[arg(value_name = "JSON|@FILE")]
     data: Option<String>,
-    /// Source of the event, a URI reference
+    /// Event source, as a URI reference
     #[arg(long, value_name = "URI", default_value = DEFAULT_SOURCE)]
     source: String,
-    /// Subject of the event; decides the order unless --partition-key is given
+    /// Event subject, which is also the default partition key
     #[arg(long)]
     subject: Option<String>,
-    /// Events of one key stay in order
+    /// Events with the same partition key are delivered in order
     #[arg(long, value_name = "KEY")]
     partition_key: Option<String>,
-    /// Identity within the source; a repeat is stored once [default: a fresh UUIDv7]
+    /// Event ID; an event with the same source and ID is stored only once [default: a new UUIDv7]
     #[arg(long, conflicts_with = "count")]
     id: Option<String>,
-    /// Schema version the data is meant for
+    /// URI of the schema version that the data conforms to
     #[arg(long, value_name = "URI")]
     dataschema: Option<String>,
-    /// Publish so many events with the same data
+    /// Publish this many events with the same data, and print a summary
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Events per second, with --count or stdin [default: as fast as they are committed]
+    /// Events per second, with --count or stdin [default: unlimited]
     #[arg(long, value_name = "PER-SECOND", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
 }
@@ -66,22 +68,22 @@ impl PublishArguments {
 }
 
 pub(crate) async fn run(arguments: PublishArguments, session: &Session) -> Result<(), Failure> {
-    if arguments.data.as_deref() == Some("-") {
-        if arguments.id.is_some() || arguments.count.is_some() {
-            return Err(Failure::usage(
-                "--id and --count make no sense for events from stdin",
-                "leave them out: each line is one event with an id of its own",
-            ));
-        }
+    let is_stdin = arguments.data.as_deref().map_or_else(is_stdin_piped, |data| data == "-");
+    // With --id or --count, stdin is the data of a single event.
+    if is_stdin && arguments.id.is_none() && arguments.count.is_none() {
         return Box::pin(publish_lines(&arguments, session)).await;
     }
     if arguments.rate.is_some() && arguments.count.is_none() {
         return Err(Failure::usage(
-            "--rate makes no sense for one event",
-            "add --count NUMBER, or - to read events from stdin",
+            "--rate cannot be used with a single event",
+            "add --count, or pipe events to stdin",
         ));
     }
-    let data = read_data(arguments.data.as_deref()).await?;
+    let data = if is_stdin {
+        Some(read_file(Path::new("-")).await?)
+    } else {
+        read_data(arguments.data.as_deref()).await?
+    };
     match arguments.count {
         Some(count) => Box::pin(publish_many(&arguments, data.as_deref(), count, session)).await,
         None => publish_one(&arguments, data.as_deref(), session).await,
@@ -93,11 +95,17 @@ async fn publish_one(
     data: Option<&str>,
     session: &Session,
 ) -> Result<(), Failure> {
-    let event = build(arguments, data).map_err(|error| not_json(&error))?;
+    let event = build(arguments, data).map_err(|error| not_json(&error, arguments))?;
     let client = session.connect().await?;
     let (id, started) = (event.id.clone(), Instant::now());
     let attempted = format!("publish {}", arguments.event_type);
-    let stored = client.publish(event).await.map_err(|status| Failure::from_status(&attempted, &status))?;
+    let stored = match client.publish(event).await {
+        Ok(stored) => stored,
+        Err(status) => {
+            let failure = Failure::from_status(&attempted, &status);
+            return Err(with_suggestion(failure, [&arguments.event_type], &client).await);
+        }
+    };
     let v1::PublishResponse { position, duplicate } = stored;
     let v1::Position { partition, offset } = position.unwrap_or_default();
     print_stored(session.output, &id, Stored { partition, offset, duplicate }, started.elapsed())
@@ -112,7 +120,7 @@ async fn publish_many(
     let mut stream = PublishSession::open(arguments, session).await?;
     for number in 1..=count {
         stream.wait_for_turn().await?;
-        let event = build(arguments, data).map_err(|error| not_json(&error))?;
+        let event = build(arguments, data).map_err(|error| not_json(&error, arguments))?;
         stream.send(event, number).await?;
         if stream.given_up.is_some() {
             break;
@@ -123,7 +131,7 @@ async fn publish_many(
 
 async fn publish_lines(arguments: &PublishArguments, session: &Session) -> Result<(), Failure> {
     let mut stream = PublishSession::open(arguments, session).await?;
-    let mut lines = InputLines { stdin: BufReader::new(tokio::io::stdin()), line: Vec::new(), number: 0 };
+    let mut lines = InputLines { input: BufReader::new(tokio::io::stdin()), value: Vec::new(), number: 0 };
     loop {
         let more = tokio::select! {
             biased;
@@ -146,37 +154,43 @@ async fn publish_lines(arguments: &PublishArguments, session: &Session) -> Resul
                 stream.wait_for_turn().await?;
                 stream.send(event, number).await?;
             }
-            Err(error) => stream.refuse(number, &not_json(&error)),
+            Err(error) => stream.refuse(number, &not_json(&error, arguments)),
         }
     }
 }
 
-/// Lines of stdin, each at most as long as a request. Reading is cancel safe: a line that was begun stays.
-struct InputLines {
-    stdin: BufReader<Stdin>,
-    line: Vec<u8>,
+/// Reads JSON values from stdin: one per line, or indented over several lines as `jq` prints them.
+/// Reading is cancel safe.
+struct InputLines<R> {
+    input: BufReader<R>,
+    value: Vec<u8>,
     number: u64,
 }
 
-impl InputLines {
-    /// True if a line was read; `take` gives that line.
+impl<R: AsyncRead + Unpin> InputLines<R> {
+    /// Returns true if a value was read. `take` then returns it with the number of its last line.
     async fn read(&mut self) -> Result<bool, Failure> {
-        let room = INPUT_BYTES_MAX.saturating_sub(self.line.len() as u64);
-        let read = (&mut self.stdin).take(room).read_until(b'\n', &mut self.line).await;
-        read.map_err(|error| Failure::new(Exit::Failed, format!("read stdin: {error}"), "check the input"))?;
-        if self.line.len() as u64 >= INPUT_BYTES_MAX {
-            return Err(Failure::new(
-                Exit::Failed,
-                format!("line {}: longer than {INPUT_BYTES_MAX} bytes", self.number + 1),
-                "write one JSON value per line",
-            ));
+        loop {
+            let room = INPUT_BYTES_MAX.saturating_sub(self.value.len() as u64);
+            let read = (&mut self.input).take(room).read_until(b'\n', &mut self.value).await;
+            let read =
+                read.map_err(|error| Failure::new(Exit::Failed, format!("cannot read stdin: {error}"), ""))?;
+            self.number += u64::from(read > 0);
+            if self.value.len() as u64 >= INPUT_BYTES_MAX {
+                let message =
+                    format!("line {}: the value is larger than {INPUT_BYTES_MAX} bytes", self.number);
+                return Err(Failure::usage(message, "write one JSON value per line"));
+            }
+            // An indented value starts and ends with a bracket on a line of its own.
+            let is_indented = matches!(self.value[..], [b'{' | b'[', b'\r' | b'\n', ..]);
+            if read == 0 || !is_indented || matches!(self.value.trim_ascii_end(), [.., b'\n', b'}' | b']']) {
+                return Ok(!self.value.is_empty());
+            }
         }
-        Ok(!self.line.is_empty())
     }
 
     fn take(&mut self) -> (Vec<u8>, u64) {
-        self.number += 1;
-        (std::mem::take(&mut self.line), self.number)
+        (std::mem::take(&mut self.value), self.number)
     }
 }
 
@@ -189,10 +203,12 @@ struct PublishSession<'a> {
     names: std::collections::HashMap<u64, (u64, String)>,
     committed: u64,
     failed: u64,
-    /// Reason why the node takes nothing, for longer than the user wants to wait.
+    /// The failure that stopped publishing.
     given_up: Option<Failure>,
     started: Instant,
     turns: u64,
+    /// With `--count`, a table has a progress bar instead of one line per event.
+    progress: Option<ProgressBar>,
     /// Says what is waited for.
     _waits: JoinSet<()>,
 }
@@ -217,6 +233,7 @@ impl<'a> PublishSession<'a> {
             given_up: None,
             started: Instant::now(),
             turns: 0,
+            progress: arguments.count.filter(|_| !session.output.is_json()).map(progress_bar),
             _waits: waits,
         })
     }
@@ -247,8 +264,7 @@ impl<'a> PublishSession<'a> {
 
     fn refuse(&mut self, number: u64, failure: &Failure) {
         self.failed += 1;
-        let unit = if self.arguments.count.is_some() { "event" } else { "line" };
-        failure.report_one(self.output.format(), unit, number);
+        failure.report_one(self.output.format(), number);
     }
 
     fn print(&mut self, settled: Result<Option<Acknowledgement>, tonic::Status>) -> Result<(), Failure> {
@@ -257,18 +273,23 @@ impl<'a> PublishSession<'a> {
         match settled.outcome {
             Ok(stored) => {
                 self.committed += 1;
-                print_stored(self.output, &id, stored, settled.elapsed)
+                let Some(progress) = &self.progress else {
+                    return print_stored(self.output, &id, stored, settled.elapsed);
+                };
+                progress.inc(1);
+                Ok(())
             }
             Err(error) => {
                 let failure = Failure::from_status(&format!("publish {}", self.arguments.event_type), &error);
-                // The stream has tried until its time was over. Lines are named, to be sent again; repeats are alike.
+                // A retryable error means that the retries timed out. With --count, all events would fail alike.
                 let is_given_up = error.get_details_retry_info().is_some();
-                if is_given_up && self.arguments.count.is_some() {
+                let is_repeat = self.arguments.count.is_some();
+                if is_repeat {
                     self.failed += 1;
                 } else {
                     self.refuse(number, &failure);
                 }
-                if is_given_up {
+                if is_given_up || is_repeat {
                     self.given_up.get_or_insert(failure);
                 }
                 Ok(())
@@ -282,14 +303,13 @@ impl<'a> PublishSession<'a> {
             self.print(settled)?;
         }
         let seconds = self.started.elapsed().as_secs_f64();
-        say(&format!("{} committed, {} failed in {seconds:.1} s", self.committed, self.failed));
+        drop(self.progress);
+        let (committed, rate) = (self.committed, self.committed as f64 / seconds);
+        say(&format!("{committed} published, {} failed in {seconds:.1}s ({rate:.0} events/s)", self.failed));
         let failed = format!("{} of {} events were not published", self.failed, self.failed + self.committed);
         match self.given_up {
-            Some(cause) => Err(cause.after(&format!("{failed}, and no more were tried"))),
-            None if self.failed > 0 => {
-                let next = "correct what is named above and publish those again";
-                Err(Failure::new(Exit::Failed, failed, next))
-            }
+            Some(cause) => Err(cause.after(&format!("{failed}, and publishing was stopped"))),
+            None if self.failed > 0 => Err(Failure::new(Exit::Failed, failed, "")),
             None => Ok(()),
         }
     }
@@ -300,7 +320,7 @@ impl<'a> PublishSession<'a> {
     }
 }
 
-/// Says why nothing is committed, and until when that is borne.
+/// Reports why the node is not accepting events, and how long the CLI will keep retrying.
 async fn tell_waits(mut waits: watch::Receiver<Option<Wait>>) {
     while waits.changed().await.is_ok() {
         let Some(wait) = waits.borrow_and_update().clone() else { continue };
@@ -308,7 +328,7 @@ async fn tell_waits(mut waits: watch::Receiver<Option<Wait>>) {
             let left = wait.until.saturating_duration_since(Instant::now());
             let until = Timestamp::now().saturating_add(left).expect("a duration has no calendar units");
             say(&format!(
-                "waiting until {} (--timeout-seconds), as the node takes no events: {}",
+                "retrying until {} (--request-timeout) because the node is not accepting events: {}",
                 until.strftime("%H:%M:%SZ"),
                 wait.why
             ));
@@ -326,20 +346,22 @@ async fn read_data(data: Option<&str>) -> Result<Option<String>, Failure> {
     }
 }
 
-/// A file of at most a request's size.
+/// Reads a UTF-8 file of up to 4 MiB. The path `-` means stdin.
 pub(crate) async fn read_file(path: &Path) -> Result<String, Failure> {
     let read = async {
+        let input: Box<dyn AsyncRead + Unpin + Send> = match path.to_str() {
+            Some("-") => Box::new(tokio::io::stdin()),
+            _ => Box::new(tokio::fs::File::open(path).await?),
+        };
         let mut text = String::new();
-        let file = tokio::fs::File::open(path).await?;
-        file.take(INPUT_BYTES_MAX + 1).read_to_string(&mut text).await?;
+        input.take(INPUT_BYTES_MAX + 1).read_to_string(&mut text).await?;
         if text.len() as u64 > INPUT_BYTES_MAX {
-            return Err(io::Error::other(format!("longer than {INPUT_BYTES_MAX} bytes")));
+            return Err(io::Error::other(format!("it is larger than {INPUT_BYTES_MAX} bytes")));
         }
         Ok(text)
     };
-    read.await.map_err(|error: io::Error| {
-        Failure::usage(format!("read {}: {error}", path.display()), "name a file of UTF-8 text")
-    })
+    read.await
+        .map_err(|error: io::Error| Failure::usage(format!("cannot read {}: {error}", path.display()), ""))
 }
 
 fn build(arguments: &PublishArguments, data: Option<&str>) -> Result<CloudEvent, serde_json::Error> {
@@ -362,11 +384,17 @@ fn build(arguments: &PublishArguments, data: Option<&str>) -> Result<CloudEvent,
     Ok(builder.build())
 }
 
-fn not_json(error: &serde_json::Error) -> Failure {
-    Failure::usage(
-        format!("the data is not JSON: {error}"),
-        "quote it for the shell, as in '{\"total\": 42}'",
-    )
+fn not_json(error: &serde_json::Error, arguments: &PublishArguments) -> Failure {
+    let hint = match arguments.data.as_deref().filter(|data| *data != "-" && !data.starts_with('@')) {
+        Some(data)
+            if Path::new(data).extension().is_some_and(|end| end == "json") || Path::new(data).is_file() =>
+        {
+            format!("to read the data from a file, write @{data}")
+        }
+        Some(_) => "put the JSON in single quotes, as in '{\"total\": 42}'".to_owned(),
+        None => String::new(),
+    };
+    Failure::usage(format!("the data is not valid JSON: {error}"), hint)
 }
 
 /// The publish response, plus the event id, which the CLI may have generated.
@@ -384,6 +412,34 @@ fn print_stored(output: Output, id: &str, stored: Stored, elapsed: Duration) -> 
         let response = v1::PublishResponse { position: Some(v1::Position { partition, offset }), duplicate };
         return output.line(&json_text(&Published { id, response: MessageJson(&response.to_dynamic()) }));
     }
-    let note = if duplicate { " (duplicate: stored before)" } else { "" };
+    let note = if duplicate { " (duplicate, already stored)" } else { "" };
     output.line(&format!("{partition}@{offset}  id={id}  committed in {elapsed_ms:.1} ms{note}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn stdin_has_one_value_per_line_or_indented_values() {
+        let input = "{\"a\":1}\n{\"broken\n{\n  \"b\": {\n  }\n}\n7";
+        let mut lines = InputLines { input: BufReader::new(input.as_bytes()), value: Vec::new(), number: 0 };
+        for (value, line) in
+            [("{\"a\":1}\n", 1), ("{\"broken\n", 2), ("{\n  \"b\": {\n  }\n}\n", 6), ("7", 7)]
+        {
+            assert!(lines.read().await.unwrap());
+            assert_eq!(lines.take(), (value.into(), line));
+        }
+        assert!(!lines.read().await.unwrap());
+    }
+
+    #[test]
+    fn a_file_name_as_data_suggests_the_at_sign() {
+        let failure = |data: &str| {
+            let arguments = PublishArguments::of_one("t".to_owned(), data.to_owned());
+            format!("{:?}", not_json(&build(&arguments, Some(data)).unwrap_err(), &arguments))
+        };
+        assert!(failure("order.json").contains("write @order.json"));
+        assert!(failure("{total: 4.2}").contains("single quotes"));
+    }
 }

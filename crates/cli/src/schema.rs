@@ -1,40 +1,48 @@
 //! `fanfare schema`: JSON Schemas and their versions.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
 use fanfare_client::Client;
 use fanfare_proto::v1;
-use prost_types::FieldMask;
 
 use crate::{
-    age::ago, failure::Failure, output::OutputRecord, page::Limit, publish::read_file, session::Session,
-    terminal::say,
+    age::ago,
+    failure::Failure,
+    output::OutputRecord,
+    page::Limit,
+    publish::read_file,
+    session::{Session, update_mask},
+    terminal::{is_stdin_piped, say},
 };
 
 #[derive(Debug, Subcommand)]
 pub enum SchemaCommand {
-    /// Create a schema with its version 1
+    /// Create a schema and its first version
     Create(CreateSchemaArguments),
-    /// Show a schema, or the document of one version
+    /// Show a schema, or print one of its versions
     Get(GetSchemaArguments),
-    /// List the schemas by id
+    /// List schemas
     List(Limit),
-    /// Change a schema's description, or what it promises of its versions
+    /// Update a schema's description or compatibility rule
     Update(UpdateSchemaArguments),
-    /// Delete a schema that no event type names, with all versions
-    Delete { id: String },
-    /// Versions of a schema
+    /// Delete a schema that no event type uses, including all its versions
+    Delete {
+        /// Schema ID
+        id: String,
+    },
+    /// Add or list schema versions
     #[command(subcommand)]
     Version(VersionCommand),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum VersionCommand {
-    /// Add the next version
+    /// Add a version to a schema
     Add(AddArguments),
     /// List a schema's versions, oldest first
     List {
+        /// Schema ID
         id: String,
         #[command(flatten)]
         limit: Limit,
@@ -43,39 +51,42 @@ pub enum VersionCommand {
 
 #[derive(Args, Debug)]
 pub struct CreateSchemaArguments {
-    /// Such as Acme.OrderPaid
+    /// Schema ID, such as Acme.OrderPaid
     id: String,
-    /// The JSON Schema document
+    /// File with the JSON Schema document [default: stdin, if piped]
     #[arg(long, value_name = "FILE")]
-    file: PathBuf,
-    #[arg(long, default_value = "", value_name = "TEXT")]
+    file: Option<PathBuf>,
+    /// Free-form description
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     description: String,
-    /// Promise that later versions are held to
+    /// Compatibility rule that new versions must satisfy
     #[arg(long, value_enum, default_value_t = CompatibilityArgument::Backward)]
     compatibility: CompatibilityArgument,
 }
 
 #[derive(Args, Debug)]
-#[group(required = true, multiple = true, args = ["description", "compatibility"])]
+#[command(group(clap::ArgGroup::new("change").required(true).multiple(true).args(["description", "compatibility"])))]
 pub struct UpdateSchemaArguments {
+    /// Schema ID
     id: String,
+    /// Free-form description
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
-    /// Promise that later versions are held to
+    /// Compatibility rule that new versions must satisfy
     #[arg(long, value_enum)]
     compatibility: Option<CompatibilityArgument>,
 }
 
-/// Promise of a schema's versions to each other.
+/// The compatibility rule between consecutive versions.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum CompatibilityArgument {
-    /// Data of the version before are valid by the new one
+    /// The new version must accept all data that the previous version accepts
     Backward,
-    /// Data of the new version are valid by the one before
+    /// The previous version must accept all data that the new version accepts
     Forward,
-    /// Both
+    /// Both backward and forward
     Full,
-    /// Nothing is promised
+    /// No compatibility check
     None,
 }
 
@@ -93,17 +104,18 @@ impl From<CompatibilityArgument> for i32 {
 
 #[derive(Args, Debug)]
 pub struct AddArguments {
-    /// The schema
+    /// Schema ID
     id: String,
-    /// The JSON Schema document
+    /// File with the JSON Schema document [default: stdin, if piped]
     #[arg(long, value_name = "FILE")]
-    file: PathBuf,
+    file: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
 pub struct GetSchemaArguments {
+    /// Schema ID
     id: String,
-    /// Print this version's document; 0 is the newest
+    /// Print the document of this version; 0 means the latest
     #[arg(long, value_name = "NUMBER")]
     version: Option<u32>,
 }
@@ -143,8 +155,15 @@ pub(crate) async fn run(command: SchemaCommand, session: &Session) -> Result<(),
     }
 }
 
+async fn read_document(file: Option<&Path>) -> Result<String, Failure> {
+    let file = file.or_else(|| is_stdin_piped().then_some(Path::new("-")));
+    let missing =
+        || Failure::usage("the schema document is missing", "pass --file FILE, or pipe it to stdin");
+    read_file(file.ok_or_else(missing)?).await
+}
+
 async fn create(arguments: CreateSchemaArguments, session: &Session) -> Result<(), Failure> {
-    let document = read_file(&arguments.file).await?;
+    let document = read_document(arguments.file.as_deref()).await?;
     let attempted = format!("create schema {}", arguments.id);
     let CreateSchemaArguments { id, description, compatibility, .. } = arguments;
     let compatibility = compatibility.into();
@@ -159,7 +178,7 @@ async fn create(arguments: CreateSchemaArguments, session: &Session) -> Result<(
 }
 
 async fn add_version(arguments: AddArguments, session: &Session) -> Result<(), Failure> {
-    let document = read_file(&arguments.file).await?;
+    let document = read_document(arguments.file.as_deref()).await?;
     let attempted = format!("add a version to schema {}", arguments.id);
     let request = v1::CreateSchemaVersionRequest {
         schema_id: arguments.id,
@@ -175,7 +194,7 @@ async fn add_version(arguments: AddArguments, session: &Session) -> Result<(), F
     if !created.subscription_ids.is_empty() {
         let subscriptions = created.subscription_ids.join(", ");
         say(&format!(
-            "subscriptions to events of this schema stay at their versions until they are updated: {subscriptions}"
+            "these subscriptions keep their current schema version until you update them: {subscriptions}"
         ));
     }
     Ok(())
@@ -184,15 +203,16 @@ async fn add_version(arguments: AddArguments, session: &Session) -> Result<(), F
 async fn update(arguments: UpdateSchemaArguments, session: &Session) -> Result<(), Failure> {
     let UpdateSchemaArguments { id, description, compatibility } = arguments;
     let attempted = format!("update schema {id}");
-    let given = [("description", description.is_some()), ("compatibility", compatibility.is_some())];
-    let paths = given.into_iter().filter(|(_, is_given)| *is_given).map(|(path, _)| path.to_owned());
+    let update_mask = Some(update_mask(&[
+        ("description", description.is_some()),
+        ("compatibility", compatibility.is_some()),
+    ]));
     let schema = v1::Schema {
         id,
         description: description.unwrap_or_default(),
         compatibility: compatibility.map(i32::from).unwrap_or_default(),
         ..v1::Schema::default()
     };
-    let update_mask = Some(FieldMask { paths: paths.collect() });
     let request = v1::UpdateSchemaRequest { schema: Some(schema), update_mask };
     let updated = session
         .call(&attempted, async |client| client.schemas().update_schema(client.request(request)).await)

@@ -1,4 +1,4 @@
-//! The settings and the connection that every command works with.
+//! The options and the connection that all client commands share.
 
 use std::{error::Error, fs, path::PathBuf, time::Duration};
 
@@ -7,34 +7,47 @@ use fanfare_client::{Client, Options};
 use tonic::{Code, Response, Status};
 
 use crate::{
+    age::parse_duration,
     context::{self, NamedConnection, SavedConnection},
     failure::Failure,
     output::Output,
     terminal::Format,
 };
 
-/// Options of every command.
+/// The options of all client commands.
 #[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Client options")]
 pub struct GlobalOptions {
-    /// Saved context that names the node and the key [env: FANFARE_CONTEXT] [default: the selected one]
+    /// Saved context to use [env: FANFARE_CONTEXT] [default: the current context]
     #[arg(long, global = true, value_name = "NAME")]
     pub context: Option<String>,
-    /// Address of a node, or of several of a cluster with commas between them [env: FANFARE_ADDR] [default: the context's, else http://127.0.0.1:7070]
+    /// Node address, or a comma-separated list for a cluster [env: FANFARE_ADDR] [default: from the context, or http://127.0.0.1:7070]
     #[arg(long, global = true, value_name = "URL")]
     pub addr: Option<String>,
-    /// PEM file of certificate authorities to trust instead of the system's [env: FANFARE_CA] [default: the context's]
+    /// PEM file of CA certificates to trust instead of the system roots [env: FANFARE_CA] [default: from the context]
     #[arg(long, global = true, value_name = "FILE")]
     pub ca: Option<PathBuf>,
-    /// API key [env: FANFARE_KEY] [default: the context's]
+    /// API key [env: FANFARE_KEY] [default: from the context]
     #[arg(long, global = true, value_name = "KEY", hide_default_value = true)]
     pub key: Option<String>,
-    /// How to print data
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Table)]
     pub output: Format,
-    /// Longest wait for one answer
-    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 30,
-        value_parser = clap::value_parser!(u64).range(1..=3600))]
-    pub timeout_seconds: u64,
+    /// How long to wait for each response
+    #[arg(long, global = true, value_name = "DURATION", default_value = "30s", value_parser = parse_timeout)]
+    pub request_timeout: Duration,
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = Some(parse_duration(text)?)
+        .filter(|timeout| !timeout.is_zero() && *timeout <= Duration::from_hours(1));
+    timeout.ok_or_else(|| "must be greater than 0 and at most 1h".to_owned())
+}
+
+/// Returns an update mask of the fields that were given on the command line, so that an update leaves the others alone.
+pub(crate) fn update_mask(fields: &[(&str, bool)]) -> prost_types::FieldMask {
+    let given = fields.iter().filter(|(_, is_given)| *is_given);
+    prost_types::FieldMask { paths: given.map(|(path, _)| (*path).to_owned()).collect() }
 }
 
 /// Everything that a command works with.
@@ -64,7 +77,7 @@ impl Session {
         };
         let connection =
             context::resolve(named, context::environment).map_err(|error| Failure::from_context(&error))?;
-        Ok(Self { connection, output, timeout: Duration::from_secs(global.timeout_seconds) })
+        Ok(Self { connection, output, timeout: global.request_timeout })
     }
 
     /// Sends one request on a connection of its own; a failure says what was attempted.

@@ -1,11 +1,12 @@
-//! Where a read or a subscription begins, as an argument.
+//! Parses the `--from` argument.
 
 use std::str::FromStr;
 
-use fanfare_client::time;
 use fanfare_proto::v1::{Position, Positions, StartPosition, start_position::Start};
 
-/// `latest`, `earliest`, a time, or a position as `publish` and `event tail` print it.
+use crate::age::parse_time;
+
+/// `latest`, `earliest`, a time, an age such as `1h`, or a position in the form that `publish` prints.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct StartArgument(pub(crate) StartPosition);
 
@@ -18,8 +19,8 @@ impl FromStr for StartArgument {
             "earliest" => Start::Earliest(()),
             _ => match position(text) {
                 Some(position) => Start::Positions(Positions { positions: vec![position] }),
-                None => Start::Time(time::parse(text).map_err(
-                    |_| "expected latest, earliest, a time such as 2026-01-31T12:00:00Z, or PARTITION@OFFSET",
+                None => Start::Time(parse_time(text).map_err(
+                    |_| "expected latest, earliest, an age such as 1h, a time such as 2026-01-31T12:00:00Z, or PARTITION@OFFSET",
                 )?),
             },
         };
@@ -43,6 +44,7 @@ mod tests {
         let positions = vec![Position { partition: 3, offset: 77 }];
         assert_eq!(start("3@77"), Ok(Some(Start::Positions(Positions { positions }))));
         assert!(matches!(start("2026-01-31T12:00:00Z"), Ok(Some(Start::Time(_)))));
+        assert!(matches!(start("1h"), Ok(Some(Start::Time(_)))));
         for wrong in ["", "77", "@", "3@", "x@1", "3@-1", "yesterday"] {
             assert!(start(wrong).unwrap_err().contains("PARTITION@OFFSET"), "{wrong}");
         }

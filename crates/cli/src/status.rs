@@ -1,17 +1,18 @@
-//! `fanfare status`: every subscription on one screen, the failing ones first.
+//! `fanfare status`: shows all subscriptions, failing ones first.
 
 use crate::{
     age::span,
     failure::Failure,
+    names,
     page::Limit,
     session::Session,
-    subscription::{NODE_PAUSED, StatusLine, SubscriptionHealth, collect_health, list_all, listed_letters},
-    terminal::say,
+    subscription::{NODE_PAUSED, StatusLine, SubscriptionHealth, collect_health, listed_letters},
+    terminal::{count, say},
 };
 
 pub(crate) async fn run(limit: &Limit, session: &Session) -> Result<(), Failure> {
     let client = session.connect().await?;
-    let subscriptions = list_all(&client, limit).await?;
+    let subscriptions = names::subscriptions(&client, limit).await?;
     let mut healths = collect_health(&client, subscriptions).await;
     healths.sort_by_key(|health| (!health.needs_attention(), health.until_loss().unwrap_or(i64::MAX)));
     if session.output.is_json() {
@@ -22,30 +23,32 @@ pub(crate) async fn run(limit: &Limit, session: &Session) -> Result<(), Failure>
     }
     let is_paused = healths.iter().any(SubscriptionHealth::is_node_paused);
     let summary = if is_paused { NODE_PAUSED.to_owned() } else { summary(&healths) };
-    session.output.table(&healths.into_iter().map(StatusLine).collect::<Vec<_>>())?;
+    session
+        .output
+        .table(&healths.into_iter().map(StatusLine).collect::<Vec<_>>(), &names::of_sinks(&client).await)?;
     say(&summary);
     Ok(())
 }
 
 fn summary(healths: &[SubscriptionHealth]) -> String {
-    let count = healths.len();
     let failing = healths.iter().filter(|health| health.needs_attention()).count();
     let pending: u64 = healths.iter().flat_map(|health| &health.stats).map(|stats| stats.pending).sum();
     let dead: u64 = healths.iter().flat_map(|health| &health.stats).map(listed_letters).sum();
     let loss = healths.iter().filter_map(SubscriptionHealth::until_loss).min();
     let loss = match loss {
         None => String::new(),
-        Some(..=0) => "; the oldest exceed the retention and leave the log".to_owned(),
+        Some(..=0) => "; the oldest are expiring now".to_owned(),
         Some(until) => {
-            format!("; nothing is lost for {}, unless a log is full before", span(until.unsigned_abs()))
+            format!("; the oldest expires in {}, or sooner if the log fills up", span(until.unsigned_abs()))
         }
     };
     let dead = if dead > 0 {
-        format!("\n{dead} events were given up: `fanfare deadletter list` shows them")
+        format!("\n{}: see `fanfare deadletter list`", count(dead, "dead letter"))
     } else {
         String::new()
     };
-    format!("{count} subscriptions, {failing} need attention; {pending} events pending{loss}{dead}")
+    let (subscriptions, pending) = (count(healths.len(), "subscription"), count(pending, "pending event"));
+    format!("{subscriptions}, {failing} needing attention; {pending}{loss}{dead}")
 }
 
 #[cfg(test)]

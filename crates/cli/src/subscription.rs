@@ -1,4 +1,4 @@
-//! `fanfare subscription`: which event types go to which sink, and what became of each event.
+//! `fanfare subscription`: manages subscriptions and shows their statistics.
 
 mod health;
 mod stats;
@@ -10,59 +10,85 @@ use clap::{Args, Subcommand};
 use fanfare_client::Client;
 use fanfare_proto::v1::{self, selector::Version};
 
-use crate::{failure::Failure, page::Limit, session::Session, start::StartArgument, terminal::say};
+use crate::{
+    event_type,
+    failure::{Exit, Failure},
+    names,
+    page::Limit,
+    session::Session,
+    start::StartArgument,
+    terminal::say,
+};
 
 pub(crate) use health::{StatusLine, SubscriptionHealth, collect as collect_health};
 pub(crate) use stats::{NODE_PAUSED, listed_letters};
 
 #[derive(Debug, Subcommand)]
 pub enum SubscriptionCommand {
-    /// Create a subscription; events acknowledged after the answer are delivered
+    /// Create a subscription
     Create(CreateSubscriptionArguments),
-    /// Show one subscription
-    Get { id: String },
-    /// List the subscriptions by id
+    /// Show a subscription
+    Get {
+        /// Subscription name or ID
+        id: String,
+    },
+    /// List subscriptions
     List(Limit),
-    /// Change a subscription's sink, types or description; what is pending is kept
+    /// Update a subscription; pending events are kept
     Update(update::UpdateSubscriptionArguments),
-    /// Delete a subscription; what is pending is cancelled, and said first
+    /// Delete a subscription and cancel its pending events
     Delete(update::DeleteSubscriptionArguments),
-    /// Stop deliveries; events go on to be matched and held
-    Pause { id: String },
-    /// Start deliveries again where they stopped
-    Resume { id: String },
-    /// Begin anew at another place: events are delivered again, or passed over; what is pending is cancelled
+    /// Pause delivery; matching events are queued in the meantime
+    Pause {
+        /// Subscription name or ID
+        id: String,
+    },
+    /// Resume delivery where it was paused
+    Resume {
+        /// Subscription name or ID
+        id: String,
+    },
+    /// Replay or skip events by moving to another position; pending events are cancelled
     Seek(SeekArguments),
-    /// Outcomes of all matched events, and how many are pending
-    Stats { id: String },
+    /// Show how many events were delivered, dead-lettered or are still pending
+    Stats {
+        /// Subscription name or ID
+        id: String,
+    },
 }
 
-/// Word after @ for events without a version to be valid against.
+/// The version that turns off validation for a selector.
 const AS_PUBLISHED: &str = "as-published";
 
 #[derive(Args, Debug)]
 pub struct CreateSubscriptionArguments {
-    /// The sink's id
-    #[arg(long, value_name = "ID")]
+    /// A unique name that you can use instead of the ID
+    #[arg(long)]
+    name: Option<String>,
+    /// Name or ID of the sink to deliver to
+    #[arg(long)]
     sink: String,
-    /// Event type, with the schema version that data must be valid against, the latest if left out; "@as-published"
-    /// delivers every event as it came; may be repeated
+    /// Event type or wildcard, such as 'com.acme.*'; can be repeated
+    ///
+    /// Append @VERSION to pin a schema version instead of using the latest, or @as-published to deliver events without checking them against a version.
     #[arg(long = "type", value_name = "TYPE[@VERSION]", required = true)]
     types: Vec<TypeArgument>,
-    /// Where to begin: latest, earliest, a time (RFC 3339), or a position as PARTITION@OFFSET
+    /// Where to start: latest, earliest, an age such as 1h, an RFC 3339 time, or PARTITION@OFFSET
     #[arg(long, value_name = "START", default_value = "latest")]
     from: StartArgument,
-    /// Also the events of this account's subaccounts, those made later included
+    /// Include events from all current and future subaccounts
     #[arg(long)]
     subaccounts: bool,
+    /// Free-form description
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     description: String,
 }
 
 #[derive(Args, Debug)]
 pub struct SeekArguments {
+    /// Subscription name or ID
     id: String,
-    /// Where to begin: earliest, latest, a time (RFC 3339), or a position as PARTITION@OFFSET
+    /// Where to start: latest, earliest, an age such as 1h, an RFC 3339 time, or PARTITION@OFFSET
     #[arg(long, value_name = "START")]
     from: StartArgument,
 }
@@ -80,7 +106,8 @@ impl FromStr for TypeArgument {
             Some((name, AS_PUBLISHED)) => (name, Some(Version::AsPublished(()))),
             Some((name, version)) => {
                 let version = version.parse().ok().filter(|&version| version > 0);
-                let version = version.ok_or("after @ comes a number from 1, or as-published")?;
+                let version =
+                    version.ok_or("the version after @ must be a positive number or as-published")?;
                 (name, Some(Version::SchemaVersion(version)))
             }
         };
@@ -116,6 +143,7 @@ pub(crate) async fn run(command: SubscriptionCommand, session: &Session) -> Resu
 
 async fn create(arguments: CreateSubscriptionArguments, session: &Session) -> Result<(), Failure> {
     let subscription = v1::Subscription {
+        name: arguments.name.unwrap_or_default(),
         description: arguments.description,
         sink_id: arguments.sink,
         receive_events_from_subaccounts: arguments.subaccounts,
@@ -124,44 +152,47 @@ async fn create(arguments: CreateSubscriptionArguments, session: &Session) -> Re
         ..v1::Subscription::default()
     };
     let attempted = "create subscription";
+    let selectors = subscription.selectors.clone();
     let request =
         v1::CreateSubscriptionRequest { subscription: Some(subscription), request_id: Client::request_id() };
     let created = session
         .call_again(attempted, async |client| {
             client.subscriptions().create_subscription(client.request(request.clone())).await
         })
-        .await?;
-    let subscription = created.subscription.ok_or_else(|| Failure::incomplete(attempted))?;
-    session.output.record(&subscription)?;
-    if subscription.reconciling {
-        say(&format!(
-            "made, but not in effect in every partition: see fanfare subscription get {}",
-            subscription.id
-        ));
-    }
-    warn_of_deprecated_types(&subscription, session).await;
-    say(&format!("next: fanfare subscription stats {}", subscription.id));
+        .await;
+    let subscription = show_saved(created.map(|created| created.subscription), &selectors, session).await?;
+    say(&format!("next: fanfare subscription stats {}", name_or_id(&subscription)));
     Ok(())
 }
 
-/// The subscription is made, so a type that cannot be read is no failure.
-async fn warn_of_deprecated_types(subscription: &v1::Subscription, session: &Session) {
-    for name in
-        subscription.selectors.iter().map(|selector| &selector.r#type).filter(|name| !name.ends_with('*'))
-    {
-        let request = v1::GetEventTypeRequest { name: name.clone() };
-        let found = session.call("get event type", async |client| {
-            client.event_types().get_event_type(client.request(request)).await
-        });
-        if found
-            .await
-            .ok()
-            .and_then(|found| found.event_type)
-            .is_some_and(|found| found.status() == v1::EventTypeStatus::Deprecated)
-        {
-            say(&format!("warning: {name} is deprecated, and may be discontinued"));
+/// Prints a subscription that was created or updated with `selectors`, and points out likely mistakes in them.
+async fn show_saved(
+    saved: Result<Option<v1::Subscription>, Failure>,
+    selectors: &[v1::Selector],
+    session: &Session,
+) -> Result<v1::Subscription, Failure> {
+    let subscription = match saved {
+        Ok(saved) => saved.ok_or_else(|| Failure::incomplete("save subscription"))?,
+        Err(failure) if failure.exit() == Exit::Usage => {
+            let types = selectors.iter().map(|selector| &selector.r#type);
+            return Err(event_type::with_suggestion(failure, types, &session.connect().await?).await);
         }
+        Err(failure) => return Err(failure),
+    };
+    session.output.record(&subscription)?;
+    if subscription.reconciling {
+        say("the subscription was saved, but some partitions have not applied it yet");
     }
+    if !selectors.is_empty()
+        && let Ok(client) = session.connect().await
+    {
+        event_type::warn_about(selectors, &client).await;
+    }
+    Ok(subscription)
+}
+
+fn name_or_id(subscription: &v1::Subscription) -> &str {
+    if subscription.name.is_empty() { &subscription.id } else { &subscription.name }
 }
 
 async fn get(id: String, session: &Session) -> Result<(), Failure> {
@@ -177,21 +208,11 @@ async fn get(id: String, session: &Session) -> Result<(), Failure> {
 
 async fn list(limit: &Limit, session: &Session) -> Result<(), Failure> {
     let client = session.connect().await?;
-    let subscriptions = list_all(&client, limit).await?;
+    let subscriptions = names::subscriptions(&client, limit).await?;
     if session.output.is_json() {
         return subscriptions.iter().try_for_each(|subscription| session.output.record(subscription));
     }
-    session.output.table(&collect_health(&client, subscriptions).await)
-}
-
-/// The subscriptions by id, up to the limit.
-pub(crate) async fn list_all(client: &Client, limit: &Limit) -> Result<Vec<v1::Subscription>, Failure> {
-    let listed = limit.collect(async |page_size, page_token| {
-        let request = client.request(v1::ListSubscriptionsRequest { page_size, page_token });
-        let page = client.subscriptions().list_subscriptions(request).await?.into_inner();
-        Ok((page.subscriptions, page.next_page_token))
-    });
-    listed.await.map_err(|status| Failure::from_status("list subscriptions", &status))
+    session.output.table(&collect_health(&client, subscriptions).await, &names::of_sinks(&client).await)
 }
 
 async fn pause(id: String, session: &Session) -> Result<(), Failure> {

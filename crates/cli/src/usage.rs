@@ -14,7 +14,7 @@ pub fn answer(error: &clap::Error, line: &[impl AsRef<OsStr>]) -> ExitCode {
         let text = error.render().to_string();
         let said = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
         let message = said.split_whitespace().collect::<Vec<_>>().join(" ");
-        return Failure::new(Exit::Usage, message, "see the command's --help").report(Format::Json);
+        return Failure::new(Exit::Usage, message, "run the command with --help").report(Format::Json);
     }
     // A reader that has gone away has seen enough.
     drop(error.print());

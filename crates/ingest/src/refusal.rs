@@ -13,7 +13,7 @@ pub enum Refusal {
         "the event has {size_bytes} bytes; at most {limit_bytes} are allowed: send a reference to large data instead"
     )]
     TooLarge { size_bytes: usize, limit_bytes: usize },
-    #[error("event type {event_type:?} does not exist in this account: create it first")]
+    #[error("event type {event_type:?} does not exist in this account: check the spelling, or create it")]
     TypeUnknown { event_type: String },
     #[error("event type {event_type:?} is discontinued and no longer published: use another type")]
     TypeDiscontinued { event_type: String },

@@ -30,6 +30,10 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 /// A self-hosted event-streaming broker: publish events, deliver them to sinks, lose none.
 #[derive(Debug, Parser)]
 #[command(name = "fanfare", version = version())]
+#[command(
+    after_help = "Client commands exit with 0 (success), 1 (failure), 2 (invalid input), 3 (not found), 4 (conflict),\n\
+                  5 (node unavailable) or 6 (not authorized)."
+)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,

@@ -241,7 +241,7 @@ fn check_type(view: &AccountView, index: usize, one: &SubscribedType, held: bool
         };
     }
     let Some(event_type) = view.event_type(name) else {
-        return refuse(format!("event type {name:?} does not exist: create it first"));
+        return refuse(format!("event type {name:?} does not exist: check the spelling, or create it"));
     };
     match event_type.status {
         EventTypeStatus::Available | EventTypeStatus::Deprecated => {}

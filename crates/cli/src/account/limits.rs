@@ -1,4 +1,4 @@
-//! `fanfare account limits`: the most that one account may have.
+//! `fanfare account limits`: shows or changes an account's quotas.
 
 use std::{num::ParseIntError, str::FromStr};
 
@@ -8,41 +8,41 @@ use prost_types::FieldMask;
 
 use crate::{failure::Failure, session::Session};
 
-/// A limit that is not given stays; `default` takes it back.
+/// Limits that are not given stay unchanged. The value `default` resets a limit.
 #[derive(Args, Debug)]
 pub struct LimitsArguments {
-    /// The account [default: every account that has no limits of its own]
+    /// Account name or ID [default: the defaults for all accounts]
     id: Option<String>,
-    /// Most sinks
+    /// Maximum number of sinks
     #[arg(long, value_name = "COUNT|default")]
-    sinks_max: Option<NewLimit>,
-    /// Most subscriptions
+    max_sinks: Option<NewLimit>,
+    /// Maximum number of subscriptions
     #[arg(long, value_name = "COUNT|default")]
-    subscriptions_max: Option<NewLimit>,
-    /// Most event types
+    max_subscriptions: Option<NewLimit>,
+    /// Maximum number of event types
     #[arg(long, value_name = "COUNT|default")]
-    event_types_max: Option<NewLimit>,
-    /// Most schemas
+    max_event_types: Option<NewLimit>,
+    /// Maximum number of schemas
     #[arg(long, value_name = "COUNT|default")]
-    schemas_max: Option<NewLimit>,
-    /// Most bytes of the documents of all versions of all schemas
+    max_schemas: Option<NewLimit>,
+    /// Maximum total size of all schema versions
     #[arg(long, value_name = "BYTES|default")]
-    schema_documents_bytes_max: Option<NewLimit>,
-    /// Most events published in a second [default: no limit]
+    max_schema_bytes: Option<NewLimit>,
+    /// Maximum number of events published per second [default: unlimited]
     #[arg(long, value_name = "COUNT|default")]
-    events_per_second_max: Option<NewLimit>,
-    /// Most bytes of events published in a second [default: no limit]
+    max_events_per_second: Option<NewLimit>,
+    /// Maximum number of bytes published per second [default: unlimited]
     #[arg(long, value_name = "BYTES|default")]
-    bytes_per_second_max: Option<NewLimit>,
-    /// Most bytes of events within their retention, at least 128 MiB [default: no limit]
+    max_bytes_per_second: Option<NewLimit>,
+    /// Maximum size of all retained events, at least 128 MiB [default: unlimited]
     #[arg(long, value_name = "BYTES|default")]
-    retained_bytes_max: Option<NewLimit>,
-    /// Most subaccounts
+    max_retained_bytes: Option<NewLimit>,
+    /// Maximum number of subaccounts
     #[arg(long, value_name = "COUNT|default")]
-    subaccounts_max: Option<NewLimit>,
+    max_subaccounts: Option<NewLimit>,
 }
 
-/// None is the default: that of every account, or that of a new cluster.
+/// A new value for a limit. `None` resets it to the default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct NewLimit(Option<u64>);
 
@@ -70,7 +70,7 @@ pub(super) async fn run(arguments: LimitsArguments, session: &Session) -> Result
     session.output.record(&found.await?)
 }
 
-/// The change that the arguments ask for; its mask is empty if they ask for none.
+/// Returns the update that the arguments describe. Its mask is empty if they change nothing.
 fn request(arguments: LimitsArguments) -> v1::UpdateAccountLimitsRequest {
     let mut paths = Vec::new();
     let mut limit = |path: &str, new: Option<NewLimit>| {
@@ -79,15 +79,15 @@ fn request(arguments: LimitsArguments) -> v1::UpdateAccountLimitsRequest {
         limit
     };
     let limits = v1::AccountLimits {
-        sinks_max: limit("sinks_max", arguments.sinks_max),
-        subscriptions_max: limit("subscriptions_max", arguments.subscriptions_max),
-        event_types_max: limit("event_types_max", arguments.event_types_max),
-        schemas_max: limit("schemas_max", arguments.schemas_max),
-        schema_documents_bytes_max: limit("schema_documents_bytes_max", arguments.schema_documents_bytes_max),
-        events_per_second_max: limit("events_per_second_max", arguments.events_per_second_max),
-        bytes_per_second_max: limit("bytes_per_second_max", arguments.bytes_per_second_max),
-        retained_bytes_max: limit("retained_bytes_max", arguments.retained_bytes_max),
-        subaccounts_max: limit("subaccounts_max", arguments.subaccounts_max),
+        sinks_max: limit("sinks_max", arguments.max_sinks),
+        subscriptions_max: limit("subscriptions_max", arguments.max_subscriptions),
+        event_types_max: limit("event_types_max", arguments.max_event_types),
+        schemas_max: limit("schemas_max", arguments.max_schemas),
+        schema_documents_bytes_max: limit("schema_documents_bytes_max", arguments.max_schema_bytes),
+        events_per_second_max: limit("events_per_second_max", arguments.max_events_per_second),
+        bytes_per_second_max: limit("bytes_per_second_max", arguments.max_bytes_per_second),
+        retained_bytes_max: limit("retained_bytes_max", arguments.max_retained_bytes),
+        subaccounts_max: limit("subaccounts_max", arguments.max_subaccounts),
     };
     v1::UpdateAccountLimitsRequest {
         account_id: arguments.id.unwrap_or_default(),
@@ -114,7 +114,7 @@ mod tests {
             let line = Line::try_parse_from([&["limits"], line].concat());
             line.map(|line| request(line.arguments))
         };
-        let changed = read(&["AC1", "--sinks-max", "500", "--schemas-max", "default"]).unwrap();
+        let changed = read(&["AC1", "--max-sinks", "500", "--max-schemas", "default"]).unwrap();
         assert_eq!(changed.update_mask.unwrap().paths, ["sinks_max", "schemas_max"]);
         let limits = changed.limits.unwrap();
         assert_eq!(
@@ -122,6 +122,6 @@ mod tests {
             ("AC1", Some(500), None)
         );
         assert!(read(&[]).unwrap().update_mask.unwrap().paths.is_empty());
-        assert!(read(&["--sinks-max", "many"]).is_err());
+        assert!(read(&["--max-sinks", "many"]).is_err());
     }
 }

@@ -1,12 +1,13 @@
-//! `fanfare cluster status`: nodes and partitions as lines, and what is to be done about them.
+//! The tables and the summary that `fanfare cluster status` prints.
 
+use anstyle::AnsiColor;
 use fanfare_proto::v1::{
     ClusterNode, ClusterPartition, GetClusterResponse, NodeState, PartitionReplica, ReplicaState,
 };
 
-use crate::output::OutputRecord;
+use crate::{output::OutputRecord, terminal::count};
 
-/// One node with what it keeps.
+/// A node and its replica counts.
 pub(super) struct NodeLine {
     id: u64,
     address: String,
@@ -14,7 +15,7 @@ pub(super) struct NodeLine {
     is_drained: bool,
     /// Partitions.
     pub(super) leads: usize,
-    /// Copies that count for the majority.
+    /// The number of replicas that are voters.
     pub(super) whole: usize,
     pub(super) replicas: usize,
 }
@@ -43,17 +44,21 @@ impl NodeLine {
 }
 
 impl OutputRecord for NodeLine {
-    const COLUMNS: &'static [&'static str] = &["NODE", "ADDRESS", "STATE", "LEADS", "COPIES"];
+    const COLUMNS: &'static [&'static str] = &["NODE", "ADDRESS", "STATE", "LEADS", "REPLICAS"];
 
     fn row(&self) -> Vec<String> {
         let copies = format!("{}/{}", self.whole, self.replicas);
         let state = if self.is_drained { format!("{}, drained", self.state) } else { self.state.to_owned() };
         vec![self.id.to_string(), self.address.clone(), state, self.leads.to_string(), copies]
     }
+
+    fn highlight(&self) -> Option<(&'static str, AnsiColor)> {
+        Some(("STATE", if self.state == "up" { AnsiColor::Green } else { AnsiColor::Red }))
+    }
 }
 
 impl OutputRecord for ClusterPartition {
-    const COLUMNS: &'static [&'static str] = &["PARTITION", "LEADER", "COPIES"];
+    const COLUMNS: &'static [&'static str] = &["PARTITION", "LEADER", "REPLICAS"];
 
     fn row(&self) -> Vec<String> {
         let ClusterPartition { name, leader_id, replicas } = self;
@@ -68,9 +73,9 @@ impl OutputRecord for ClusterPartition {
 
 fn state_name(replica: &PartitionReplica) -> &'static str {
     match replica.state() {
-        ReplicaState::Voter => "whole",
+        ReplicaState::Voter => "voter",
         ReplicaState::CatchingUp => "catching up",
-        ReplicaState::Placed => "to be made",
+        ReplicaState::Placed => "pending",
         ReplicaState::Unspecified => "unknown",
     }
 }
@@ -87,23 +92,24 @@ pub(super) fn summary(cluster: &GetClusterResponse) -> String {
     };
     let partial = cluster.partitions.iter().filter(is_partial).count();
     let (nodes, partitions) = (cluster.nodes.len(), cluster.partitions.len());
-    let mut told = format!("{nodes} nodes, {partitions} partitions");
+    let mut summary = format!("{}, {}", count(nodes, "node"), count(partitions, "partition"));
     if leaderless > 0 {
-        told += &format!("; {leaderless} partitions have no leader and take no events");
+        summary += &format!("; {} without a leader and not accepting events", count(leaderless, "partition"));
     }
     if partial > 0 {
-        told += &format!("; {partial} partitions are being copied to a new node");
+        summary += &format!("; {} catching up on a new node", count(partial, "partition"));
     }
     if !down.is_empty() {
         let nodes = down.join(", ");
-        told += &format!(
-            "\nnode {nodes} does not answer: start it again; if its data is lost, `fanfare cluster replace {nodes}`"
+        summary += &format!(
+            "\nnode {nodes} is down: restart it, or run `fanfare cluster replace {nodes}` if its data is lost"
         );
     } else if leaderless + partial == 0 {
-        told += ", all well";
+        summary += ", healthy";
     }
     for node in drained {
-        told += &format!("\nnode {node} is drained: `fanfare cluster undrain {node}` lets it lead again");
+        summary +=
+            &format!("\nnode {node} is drained: run `fanfare cluster undrain {node}` to let it lead again");
     }
-    told
+    summary
 }

@@ -44,19 +44,19 @@ impl std::fmt::Debug for Context {
 /// Reasons why a context cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ContextError {
-    #[error("no home directory is known, so there is no context file")]
+    #[error("cannot locate the context file because HOME is not set")]
     NoHome,
-    #[error("read context file {path}")]
+    #[error("cannot read context file {path}")]
     Read { path: PathBuf, source: io::Error },
-    #[error("write context file {path}")]
+    #[error("cannot write context file {path}")]
     Write { path: PathBuf, source: io::Error },
-    #[error("parse context file {path}")]
+    #[error("cannot parse context file {path}")]
     Parse { path: PathBuf, source: Box<toml::de::Error> },
-    #[error("there is no context {name:?}; {known}")]
+    #[error("context {name:?} does not exist; {known}")]
     Unknown { name: String, known: String },
-    #[error("there is a context {name:?} already")]
+    #[error("context {name:?} already exists")]
     Exists { name: String },
-    #[error("{name:?} is no name of a context: letters, digits, '.', '_' and '-', at most 64")]
+    #[error("invalid context name {name:?}: use up to 64 letters, digits, '.', '_' and '-'")]
     Name { name: String },
 }
 

@@ -7,7 +7,7 @@ fn global(addr: Option<&str>, key: Option<&str>) -> GlobalOptions {
         key: key.map(str::to_owned),
         ca: None,
         output: crate::terminal::Format::Table,
-        timeout_seconds: 30,
+        request_timeout: std::time::Duration::from_secs(30),
     }
 }
 

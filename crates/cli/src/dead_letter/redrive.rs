@@ -1,38 +1,39 @@
-//! `fanfare deadletter redrive` and `purge`: begin, follow, list and cancel.
+//! `fanfare deadletter redrive` and `purge`: starts, follows, lists and cancels these operations.
 
 use std::time::Duration;
 
 use clap::Args;
-use fanfare_client::{Client, time};
+use fanfare_client::Client;
 use fanfare_proto::v1;
 use tokio::time::sleep;
 
 use super::ListArguments;
 use crate::{
-    age::parse_time,
+    age::{ago, parse_time},
     failure::{Exit, Failure},
+    names,
     output::OutputRecord,
     session::Session,
-    terminal::say,
+    terminal::{progress_bar, say},
 };
 
-/// Interval between two looks at a redrive that is followed.
+/// The polling interval for `--follow`.
 const FOLLOW: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
 #[command(group(clap::ArgGroup::new("letters").required(true).multiple(true).args(["ids", "all", "reasons"])))]
 pub struct RedriveArguments {
-    /// The subscription's id
+    /// Subscription name or ID
     subscription: String,
-    /// Ids of dead letters
-    #[arg(value_name = "LETTER")]
+    /// Dead letter IDs
+    #[arg(value_name = "ID")]
     ids: Vec<String>,
-    /// All that the subscription has now
+    /// Select all of the subscription's current dead letters
     #[arg(long, conflicts_with_all = ["ids", "reasons"])]
     all: bool,
     #[command(flatten)]
     filter: FilterArguments,
-    /// Wait for the end, and tell the progress
+    /// Wait for completion and show progress
     #[arg(long)]
     follow: bool,
 }
@@ -40,13 +41,13 @@ pub struct RedriveArguments {
 #[derive(Args, Debug, Default)]
 #[group(skip)]
 pub(super) struct FilterArguments {
-    /// Only those given up for this reason, such as rejected; may be repeated
+    /// Filter by reason, such as rejected; can be repeated
     #[arg(long = "reason", value_name = "REASON")]
     reasons: Vec<String>,
-    /// Only those given up at this time or later (RFC 3339)
+    /// Start of the time range: an age such as 1h, or an RFC 3339 time
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     since: Option<prost_types::Timestamp>,
-    /// Only those given up earlier
+    /// End of the time range (exclusive), in the same format
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     until: Option<prost_types::Timestamp>,
 }
@@ -65,7 +66,7 @@ impl FilterArguments {
 
 impl OutputRecord for v1::Redrive {
     const COLUMNS: &'static [&'static str] =
-        &["ID", "SUBSCRIPTION", "KIND", "STATE", "TAKEN", "STAYED", "CREATED", "LAST FAILURE"];
+        &["ID", "SUBSCRIPTION", "KIND", "STATE", "DONE", "KEPT", "CREATED", "LAST FAILURE"];
 
     fn row(&self) -> Vec<String> {
         let progress = self.progress.unwrap_or_default();
@@ -76,7 +77,7 @@ impl OutputRecord for v1::Redrive {
             state(self).to_owned(),
             progress.withdrawn_count.to_string(),
             progress.stayed_count.to_string(),
-            time::text(self.create_time.as_ref()),
+            ago(self.create_time.as_ref()),
             self.last_failure.clone(),
         ]
     }
@@ -131,29 +132,28 @@ pub(super) async fn purge(arguments: RedriveArguments, session: &Session) -> Res
     finish(begun, arguments.follow, session).await
 }
 
-/// Shows the redrive, at its end if it is followed.
+/// Prints the redrive. If `follows` is set, waits for it to finish first.
 async fn finish(begun: v1::Redrive, follows: bool, session: &Session) -> Result<(), Failure> {
     let mut redrive = begun;
     if follows {
-        let mut told = None;
+        let bar = progress_bar(100);
         while redrive.state() == v1::RedriveState::Running {
-            let progress = redrive.progress.unwrap_or_default();
-            if told.replace(progress) != Some(progress) && !session.output.is_json() {
-                let v1::RedriveProgress { withdrawn_count, stayed_count, percent } = progress;
-                say(&format!("{percent} %: {withdrawn_count} taken, {stayed_count} stay"));
-            }
+            let v1::RedriveProgress { withdrawn_count, stayed_count, percent } =
+                redrive.progress.unwrap_or_default();
+            bar.set_position(percent.into());
+            bar.set_message(format!("{withdrawn_count} done, {stayed_count} kept"));
             sleep(FOLLOW).await;
             redrive = get(&redrive.id, session).await?;
         }
     } else if redrive.state() == v1::RedriveState::Running && !session.output.is_json() {
-        say("it goes on by itself: `fanfare deadletter redrives` tells how far it is");
+        say("running in the background; check its progress with `fanfare deadletter redrives`");
     }
     session.output.record(&redrive)?;
     if follows && redrive.state() == v1::RedriveState::Cancelled {
         return Err(Failure::new(
             Exit::Conflict,
             format!("redrive {} was cancelled", redrive.id),
-            "list the dead letters that are left: fanfare deadletter list",
+            "run `fanfare deadletter list` to see the remaining dead letters",
         ));
     }
     Ok(())
@@ -177,7 +177,7 @@ pub(super) async fn list(arguments: &ListArguments, session: &Session) -> Result
         Ok((page.redrives, page.next_page_token))
     });
     let redrives = listed.await.map_err(|status| Failure::from_status("list redrives", &status))?;
-    session.output.list(&redrives)
+    names::list(&redrives, &client, session.output).await
 }
 
 pub(super) async fn cancel(id: String, session: &Session) -> Result<(), Failure> {

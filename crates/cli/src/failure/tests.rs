@@ -7,11 +7,11 @@ use tokio_util::task::TaskTracker;
 use super::*;
 
 #[test]
-fn every_code_has_an_exit_and_a_next_step() {
+fn every_status_code_has_an_exit_code() {
     let expected = [
         (Code::Cancelled, Exit::Failed),
         (Code::Unknown, Exit::Failed),
-        (Code::InvalidArgument, Exit::Failed),
+        (Code::InvalidArgument, Exit::Usage),
         (Code::DeadlineExceeded, Exit::Unavailable),
         (Code::NotFound, Exit::NotFound),
         (Code::AlreadyExists, Exit::Conflict),
@@ -30,7 +30,6 @@ fn every_code_has_an_exit_and_a_next_step() {
         let failure = Failure::from_status("get sink DG1", &Status::new(code, "it is so"));
         assert_eq!(failure.exit(), exit, "{code:?}");
         assert_eq!(failure.message, "get sink DG1: it is so", "{code:?}");
-        assert!(!failure.next.is_empty(), "{code:?}");
     }
 }
 
@@ -55,12 +54,12 @@ fn details_name_the_field_the_reason_and_when_to_retry() {
     assert_eq!(
         failure.summary(),
         "publish a.b: data does not fit (SCHEMA_VIOLATION); /total: \"x\" is not a number; \
-         schema = Acme.Order; a retry can help after 1500 ms"
+         schema = Acme.Order; retry after 1500 ms"
     );
     assert!(failure.next.contains("schema get"), "{}", failure.next);
     let json: serde_json::Value = serde_json::from_str(&failure.as_json(None)).unwrap();
     assert_eq!(json["error"]["reason"], "SCHEMA_VIOLATION");
-    assert_eq!(json["error"]["exit"], 1);
+    assert_eq!(json["error"]["exit"], 2);
 }
 
 #[test]

@@ -1,13 +1,14 @@
-//! The state of subscriptions as people read it: since when, how much waits, and how long nothing is lost.
+//! Describes the health of subscriptions: their state, their backlog, and when pending events expire.
 
 use std::collections::BTreeMap;
 
+use anstyle::AnsiColor;
 use fanfare_client::{Client, time};
 use fanfare_proto::v1::{self, DeliveryState};
 use jiff::Timestamp;
 use tonic::Status;
 
-use super::subscribed_types;
+use super::{name_or_id, subscribed_types};
 use crate::{
     age::{millis_until, relative, span},
     output::OutputRecord,
@@ -112,12 +113,13 @@ impl SubscriptionHealth {
 /// A line of `subscription list`.
 impl OutputRecord for SubscriptionHealth {
     const COLUMNS: &'static [&'static str] =
-        &["ID", "SINK", "TYPES", "STATE", "SINCE", "PENDING", "OLDEST", "LOSS", "DESCRIPTION"];
+        &["ID", "NAME", "SINK", "TYPES", "STATE", "SINCE", "PENDING", "OLDEST", "EXPIRES", "DESCRIPTION"];
 
     fn row(&self) -> Vec<String> {
         let Self { subscription, .. } = self;
         let mut row = vec![
             subscription.id.clone(),
+            subscription.name.clone(),
             subscription.sink_id.clone(),
             subscribed_types(subscription),
             self.state(),
@@ -126,21 +128,49 @@ impl OutputRecord for SubscriptionHealth {
         row.push(subscription.description.clone());
         row
     }
+
+    fn highlight(&self) -> Option<(&'static str, AnsiColor)> {
+        let color = match self.stats.as_ref().map(v1::SubscriptionStats::state) {
+            Ok(DeliveryState::Paused | DeliveryState::NodePaused | DeliveryState::Throttled) => {
+                AnsiColor::Yellow
+            }
+            _ if self.needs_attention() => AnsiColor::Red,
+            _ => AnsiColor::Green,
+        };
+        Some(("STATE", color))
+    }
 }
 
 /// A line of `fanfare status`.
 pub(crate) struct StatusLine(pub(crate) SubscriptionHealth);
 
 impl OutputRecord for StatusLine {
-    const COLUMNS: &'static [&'static str] =
-        &["SUBSCRIPTION", "STATE", "SINCE", "PENDING", "OLDEST", "LOSS", "NEXT TRY", "LAST FAILURE"];
+    const COLUMNS: &'static [&'static str] = &[
+        "SUBSCRIPTION",
+        "SINK",
+        "STATE",
+        "SINCE",
+        "PENDING",
+        "OLDEST",
+        "EXPIRES",
+        "NEXT ATTEMPT",
+        "LAST FAILURE",
+    ];
 
     fn row(&self) -> Vec<String> {
         let Self(health) = self;
-        let mut row = vec![health.subscription.id.clone(), health.state()];
+        let mut row = vec![
+            name_or_id(&health.subscription).to_owned(),
+            health.subscription.sink_id.clone(),
+            health.state(),
+        ];
         row.extend(health.cells());
         row.extend([health.next_attempt(), health.last_failure()]);
         row
+    }
+
+    fn highlight(&self) -> Option<(&'static str, AnsiColor)> {
+        self.0.highlight()
     }
 }
 
@@ -159,8 +189,8 @@ pub(super) fn state(stats: &v1::SubscriptionStats) -> String {
     };
     match stats.parked_keys {
         0 => word.to_owned(),
-        1 => format!("{word}, 1 key held"),
-        keys => format!("{word}, {keys} keys held"),
+        1 => format!("{word}, 1 key blocked"),
+        keys => format!("{word}, {keys} keys blocked"),
     }
 }
 
@@ -170,17 +200,15 @@ pub(super) fn oldest_age(stats: &v1::SubscriptionStats, now: Timestamp) -> Optio
     Some(span(until.min(0).unsigned_abs()))
 }
 
-/// How long nothing is lost, where something waits for a sink that may not come back.
-pub(super) fn promise(stats: &v1::SubscriptionStats, now: Timestamp) -> String {
+/// Describes when the oldest pending event expires.
+pub(super) fn expiry(stats: &v1::SubscriptionStats, now: Timestamp) -> String {
     let loss = stats.first_loss_time.as_ref();
     match millis_until(loss, now) {
-        None if stats.pending > 0 => "they are kept for as long as the retention lasts".to_owned(),
-        None => "nothing is pending".to_owned(),
-        Some(..=0) => {
-            "the oldest events exceed the retention: they become dead letters and leave the log".to_owned()
-        }
+        None if stats.pending > 0 => "pending events are kept for the retention period".to_owned(),
+        None => "no events are pending".to_owned(),
+        Some(..=0) => "the oldest events exceed the retention period and are being dead-lettered".to_owned(),
         Some(until) => format!(
-            "nothing is lost for {} (until {}), unless the log reaches storage.retention_bytes before",
+            "the oldest event expires in {} (at {}), or sooner if the log reaches storage.retention_bytes",
             span(until.unsigned_abs()),
             time::text(loss)
         ),
@@ -197,7 +225,8 @@ mod tests {
     }
 
     fn health(now: Timestamp, stats: v1::SubscriptionStats) -> SubscriptionHealth {
-        let subscription = v1::Subscription { id: "DF1".to_owned(), ..Default::default() };
+        let subscription =
+            v1::Subscription { id: "DF1".to_owned(), sink_id: "DG1".to_owned(), ..Default::default() };
         SubscriptionHealth { subscription, stats: Ok(stats), now }
     }
 
@@ -219,7 +248,8 @@ mod tests {
         assert!(line.0.needs_attention());
         let expected = [
             "DF1",
-            "sink down, 1 key held",
+            "DG1",
+            "sink down, 1 key blocked",
             "5m 0s ago",
             "303",
             "20m 0s",
@@ -229,21 +259,22 @@ mod tests {
         ];
         assert_eq!(line.row(), expected);
         assert!(
-            promise(&down, now).starts_with("nothing is lost for 3h 40m (until 2023-"),
+            expiry(&down, now).starts_with("the oldest event expires in 3h 40m (at 2023-"),
             "{}",
-            promise(&down, now)
+            expiry(&down, now)
         );
         let late = v1::SubscriptionStats { first_loss_time: at(now, -1000), ..down };
-        assert!(promise(&late, now).contains("exceed the retention"));
+        assert!(expiry(&late, now).contains("exceed the retention"));
     }
 
     #[test]
     fn quiet_subscription_needs_no_attention() {
         let now = Timestamp::from_second(1_700_000_000).unwrap();
         let quiet = v1::SubscriptionStats { state: DeliveryState::Active.into(), ..Default::default() };
-        let line = StatusLine(health(now, quiet));
+        let mut line = StatusLine(health(now, quiet));
+        line.0.subscription.name = "orders".to_owned();
         assert!(!line.0.needs_attention());
-        assert_eq!(line.row(), ["DF1", "idle", "", "0", "", "", "", ""]);
+        assert_eq!(line.row(), ["orders", "DG1", "idle", "", "0", "", "", "", ""]);
         let unknown = SubscriptionHealth { stats: Err(Status::unavailable("no leader")), ..line.0 };
         assert_eq!((unknown.state(), unknown.needs_attention()), ("unknown".to_owned(), true));
     }

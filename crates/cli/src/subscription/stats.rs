@@ -1,9 +1,9 @@
-//! `fanfare subscription stats`: the account of every matched event.
+//! `fanfare subscription stats`: shows the outcomes of a subscription's events.
 
 use fanfare_proto::v1;
 use jiff::Timestamp;
 
-use super::health::promise;
+use super::health::expiry;
 use crate::{failure::Failure, session::Session, terminal::say};
 
 pub(super) async fn run(id: String, session: &Session) -> Result<(), Failure> {
@@ -28,9 +28,7 @@ pub(super) async fn get(id: &str, session: &Session) -> Result<v1::SubscriptionS
 }
 
 /// Advice where the whole node is paused.
-pub(crate) const NODE_PAUSED: &str = "the node delivers nothing: its data is a copy, or it was started with --paused. Events \
-     are held, and none is given up meanwhile; its operator starts deliveries with `fanfare serve --accept-copy`, or \
-     without --paused";
+pub(crate) const NODE_PAUSED: &str = "delivery is paused on this node because it was started with --paused or from a copied data directory. Events are queued and are not dead-lettered in the meantime. To resume, restart the node without --paused, or with --accept-copy";
 
 /// Dead letters that were neither redriven nor purged. Retention may have removed some of them.
 pub(crate) fn listed_letters(stats: &v1::SubscriptionStats) -> u64 {
@@ -42,34 +40,35 @@ fn explain(id: &str, stats: &v1::SubscriptionStats, now: Timestamp) {
     if !stats.draining_sink_id.is_empty() {
         let sink = &stats.draining_sink_id;
         say(&format!(
-            "events still go to the earlier sink {sink}, and the new one waits: `fanfare sink delete {sink}` moves them"
+            "the old sink {sink} is still draining; run `fanfare sink delete {sink}` to switch to the new sink now"
         ));
     }
     match stats.state() {
         v1::DeliveryState::SinkDown => {
             say(&format!(
-                "the sink is down: events are held, and it is probed until it answers; {}\n\
-                 if it moved or its secret changed: fanfare sink update",
-                promise(stats, now)
+                "the sink is down, so events are queued until it recovers; {}\nif its URL or credentials changed, run `fanfare sink update`",
+                expiry(stats, now)
             ));
         }
         v1::DeliveryState::RejectsEverything => {
             say(&format!(
-                "the sink rejects everything: events are held, and it is probed until it takes one; {}",
-                promise(stats, now)
+                "the sink is rejecting all events, so they are queued until it accepts one; {}",
+                expiry(stats, now)
             ));
         }
-        v1::DeliveryState::Throttled => say("the sink asks for a slower pace, and gets it"),
+        v1::DeliveryState::Throttled => {
+            say("the sink is rate limiting requests, so delivery has slowed down")
+        }
         v1::DeliveryState::Paused => {
             say(&format!(
-                "deliveries are paused: `fanfare subscription resume {id}` starts them again; {}",
-                promise(stats, now)
+                "delivery is paused until you run `fanfare subscription resume {id}`; {}",
+                expiry(stats, now)
             ));
         }
         v1::DeliveryState::NodePaused => say(NODE_PAUSED),
         v1::DeliveryState::Unspecified | v1::DeliveryState::Active | v1::DeliveryState::Deleted => {}
     }
     if listed_letters(stats) > 0 {
-        say(&format!("some events were given up: `fanfare deadletter list --subscription {id}` shows them"));
+        say(&format!("some events were dead-lettered: see `fanfare deadletter list --subscription {id}`"));
     }
 }

@@ -1,20 +1,19 @@
-//! `fanfare subscription update` and `delete`: changes to what is delivered, with what they mean for pending events.
+//! `fanfare subscription update` and `delete`.
 
 use clap::Args;
 use fanfare_proto::v1;
 use jiff::Timestamp;
-use prost_types::FieldMask;
 
-use super::{TypeArgument, health::oldest_age, stats};
+use super::{TypeArgument, health::oldest_age, show_saved, stats};
 use crate::{
     failure::{Exit, Failure},
-    session::Session,
-    terminal::say,
+    session::{Session, update_mask},
+    terminal::{count, say},
 };
 
 #[derive(Args, Debug)]
 pub struct UpdateSubscriptionArguments {
-    /// The subscription's id
+    /// Subscription name or ID
     id: String,
     #[command(flatten)]
     change: SubscriptionChangeArguments,
@@ -23,25 +22,28 @@ pub struct UpdateSubscriptionArguments {
 #[derive(Args, Debug, Default)]
 #[group(required = true, multiple = true)]
 pub(super) struct SubscriptionChangeArguments {
-    /// Deliver to this sink from now on, with what is pending
-    #[arg(long, value_name = "ID")]
+    /// New name; pass "" to remove the name
+    #[arg(long)]
+    name: Option<String>,
+    /// Name or ID of the new sink, which also receives the pending events
+    #[arg(long)]
     sink: Option<String>,
-    /// Leave pending events with the old sink; the new one begins when they are settled, or when the old one is deleted
+    /// Deliver pending events to the old sink first; the new sink starts once they are done or the old sink is deleted
     #[arg(long, requires = "sink")]
     drain_old_sink: bool,
-    /// Event types, in the place of all before; may be repeated
+    /// Replace the subscribed event types; can be repeated
     #[arg(long = "type", value_name = "TYPE[@VERSION]")]
     types: Vec<TypeArgument>,
-    /// Text for people
+    /// Free-form description
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
 }
 
 #[derive(Args, Debug)]
 pub struct DeleteSubscriptionArguments {
-    /// The subscription's id
+    /// Subscription name or ID
     id: String,
-    /// Do it; otherwise it is only said what would be cancelled
+    /// Confirm the deletion; without this flag, the command only shows what would be cancelled
     #[arg(long)]
     yes: bool,
 }
@@ -49,29 +51,26 @@ pub struct DeleteSubscriptionArguments {
 pub(super) async fn run(arguments: UpdateSubscriptionArguments, session: &Session) -> Result<(), Failure> {
     let attempted = format!("update subscription {}", arguments.id);
     let request = request(arguments);
+    let selectors = request.subscription.iter().flat_map(|new| new.selectors.clone()).collect::<Vec<_>>();
     let updated = session
         .call(&attempted, async |client| {
             client.subscriptions().update_subscription(client.request(request)).await
         })
-        .await?;
-    let subscription = updated.subscription.ok_or_else(|| Failure::incomplete(&attempted))?;
-    session.output.record(&subscription)?;
-    if subscription.reconciling {
-        say("changed, but not in effect in every partition yet");
-    }
-    Ok(())
+        .await;
+    show_saved(updated.map(|updated| updated.subscription), &selectors, session).await.map(drop)
 }
 
 fn request(arguments: UpdateSubscriptionArguments) -> v1::UpdateSubscriptionRequest {
-    let SubscriptionChangeArguments { sink, drain_old_sink, types, description } = arguments.change;
+    let SubscriptionChangeArguments { name, sink, drain_old_sink, types, description } = arguments.change;
     let given = [
+        ("name", name.is_some()),
         ("sink_id", sink.is_some()),
         ("selectors", !types.is_empty()),
         ("description", description.is_some()),
     ];
-    let paths = given.into_iter().filter(|(_, given)| *given).map(|(path, _)| path.to_owned()).collect();
     let subscription = v1::Subscription {
         id: arguments.id,
+        name: name.unwrap_or_default(),
         sink_id: sink.unwrap_or_default(),
         selectors: types.into_iter().map(|TypeArgument(selector)| selector).collect(),
         description: description.unwrap_or_default(),
@@ -79,26 +78,37 @@ fn request(arguments: UpdateSubscriptionArguments) -> v1::UpdateSubscriptionRequ
     };
     v1::UpdateSubscriptionRequest {
         subscription: Some(subscription),
-        update_mask: Some(FieldMask { paths }),
+        update_mask: Some(update_mask(&given)),
         drain_old_sink,
     }
 }
 
 pub(super) async fn delete(arguments: DeleteSubscriptionArguments, session: &Session) -> Result<(), Failure> {
     let DeleteSubscriptionArguments { id, yes } = arguments;
-    let pending = match stats::get(&id, session).await {
+    let found = stats::get(&id, session).await;
+    // A deleted subscription can be found only by its ID.
+    let resolved_id = found.as_ref().map_or(&id, |stats| &stats.subscription_id).clone();
+    let pending = match found {
         Ok(stats) if stats.state() == v1::DeliveryState::Deleted => {
-            let next = format!("`fanfare subscription stats {id}` shows its final account");
-            return Err(Failure::new(Exit::NotFound, format!("subscription {id} is deleted already"), next));
+            let next = format!("run `fanfare subscription stats {id}` to see its final statistics");
+            return Err(Failure::new(
+                Exit::NotFound,
+                format!("subscription {id} has already been deleted"),
+                next,
+            ));
         }
         Ok(stats) => pending(&stats, Timestamp::now()),
         Err(failure) if failure.exit() == Exit::NotFound => return Err(failure),
-        Err(failure) => format!("its pending events are not known ({})", failure.summary()),
+        Err(failure) => format!("the number of pending events is unknown ({})", failure.summary()),
     };
     let attempted = format!("delete subscription {id}");
     if !yes {
-        let next = "repeat with --yes to delete it; `fanfare subscription pause` only stops its deliveries";
-        return Err(Failure::new(Exit::Usage, format!("{attempted}: not done: {pending}"), next));
+        let next = "add --yes to delete it, or use `fanfare subscription pause` to stop delivery temporarily";
+        return Err(Failure::new(
+            Exit::Usage,
+            format!("deleting subscription {id} requires confirmation ({pending})"),
+            next,
+        ));
     }
     let request = v1::DeleteSubscriptionRequest { id: id.clone(), etag: String::new() };
     let deleted = session
@@ -109,34 +119,23 @@ pub(super) async fn delete(arguments: DeleteSubscriptionArguments, session: &Ses
     if session.output.is_json() {
         return session.output.record(&deleted);
     }
-    let cancelled = match deleted.cancelled {
-        0 => "nothing was pending".to_owned(),
-        1 => "1 pending event is cancelled".to_owned(),
-        count => format!("{count} pending events are cancelled"),
-    };
-    say(&format!("deleted subscription {id}: {cancelled}"));
+    say(&format!("deleted subscription {id} and cancelled {}", count(deleted.cancelled, "pending event")));
     if deleted.reconciling {
-        say("some partition has not confirmed it: attempts may start there until it does");
+        say("some partitions have not applied the deletion yet, and may still deliver events");
     }
-    // It is deleted, whether its account can be read at present or not.
-    match stats::get(&id, session).await {
+    // The deletion succeeded even if the statistics cannot be read.
+    match stats::get(&resolved_id, session).await {
         Ok(stats) => session.output.record(&stats),
         Err(failure) => {
-            say(&format!("its final account is not known yet ({})", failure.summary()));
+            say(&format!("its final statistics are not available yet ({})", failure.summary()));
             Ok(())
         }
     }
 }
 
 fn pending(stats: &v1::SubscriptionStats, now: Timestamp) -> String {
-    match (stats.pending, oldest_age(stats, now)) {
-        (0, _) => "nothing is pending".to_owned(),
-        (1, Some(age)) => format!("1 event is pending, {age} old, and never delivered then"),
-        (count, Some(age)) => {
-            format!("{count} events are pending, the oldest {age} old, and never delivered then")
-        }
-        (count, None) => format!("{count} events are pending, and never delivered then"),
-    }
+    let age = oldest_age(stats, now).map(|age| format!("; the oldest is {age} old")).unwrap_or_default();
+    format!("{} would be cancelled{age}", count(stats.pending, "pending event"))
 }
 
 #[cfg(test)]
@@ -158,8 +157,9 @@ mod tests {
             types,
             description: Some(String::new()),
             drain_old_sink: false,
+            name: Some("orders".to_owned()),
         };
-        assert_eq!(paths(change), ["sink_id", "selectors", "description"]);
+        assert_eq!(paths(change), ["name", "sink_id", "selectors", "description"]);
     }
 
     #[test]
@@ -167,7 +167,7 @@ mod tests {
         let now = Timestamp::from_second(1_700_000_061).unwrap();
         let oldest_pending_time = Some(prost_types::Timestamp { seconds: 1_700_000_000, nanos: 0 });
         let stats = v1::SubscriptionStats { pending: 336, oldest_pending_time, ..Default::default() };
-        assert!(pending(&stats, now).starts_with("336 events are pending, the oldest 1m 1s old"));
-        assert_eq!(pending(&v1::SubscriptionStats::default(), now), "nothing is pending");
+        assert_eq!(pending(&stats, now), "336 pending events would be cancelled; the oldest is 1m 1s old");
+        assert_eq!(pending(&v1::SubscriptionStats::default(), now), "0 pending events would be cancelled");
     }
 }

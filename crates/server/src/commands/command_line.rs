@@ -1,8 +1,8 @@
-//! The command line of the program, and options that a command would take without heeding them.
+//! Parses the command line, and rejects client options on commands that do not use them.
 
 use std::{env, ffi::OsString, process::ExitCode};
 
-use clap::{ArgMatches, CommandFactory, FromArgMatches, error::ErrorKind, parser::ValueSource};
+use clap::{Arg, Args, Command, CommandFactory, FromArgMatches, error::ErrorKind, parser::ValueSource};
 
 use crate::{Arguments, commands::examples};
 
@@ -13,27 +13,41 @@ pub(crate) fn parse() -> Result<Arguments, ExitCode> {
 }
 
 fn parse_line(line: &[OsString]) -> Result<Arguments, clap::Error> {
-    let mut command = examples::added_to(Arguments::command());
+    let mut command = command();
     let matches = command.try_get_matches_from_mut(line)?;
-    if let Some((name, option)) = unheeded(&matches) {
-        let message = format!("`fanfare {name}` calls no node: leave out --{option}");
+    let (mut path, mut given) = (String::new(), &matches);
+    while let Some((name, below)) = given.subcommand() {
+        (path, given) = (format!("{path} {name}"), below);
+    }
+    let is_given =
+        |option: &Arg| given.value_source(option.get_id().as_str()) == Some(ValueSource::CommandLine);
+    if let Some(option) = unused_options(&path).into_iter().find(is_given) {
+        let message = format!("`fanfare{path}` does not accept --{}", option.get_long().unwrap_or_default());
         return Err(command.error(ErrorKind::ArgumentConflict, message));
     }
     Arguments::from_arg_matches(&matches)
 }
 
-/// The command, and an option of clients that was given to it and means nothing there.
-fn unheeded(matches: &ArgMatches) -> Option<(&str, &'static str)> {
-    let (name, matches) = matches.subcommand()?;
-    let (formats, connection) = (["output"], ["context", "addr", "key", "timeout_seconds"]);
-    let unheeded = match name {
-        "dev" | "receiver" | "serve" | "log" => [&formats[..], &connection].concat(),
-        "init" => connection.to_vec(),
-        _ => return None,
+fn command() -> Command {
+    examples::added_to(Arguments::command()).mut_subcommands(|command| hide_unused_options(command, ""))
+}
+
+/// Hides the client options that a command does not use, by shadowing the global ones.
+fn hide_unused_options(command: Command, parent: &str) -> Command {
+    let path = format!("{parent} {}", command.get_name());
+    let hidden = unused_options(&path).into_iter().map(|option| option.hide(true));
+    command.args(hidden).mut_subcommands(|command| hide_unused_options(command, &path))
+}
+
+/// Returns the client options that a command does not use. `path` has a space before each name: ` cluster certs`.
+fn unused_options(path: &str) -> Vec<Arg> {
+    let uses_output = match path {
+        " dev" | " receiver" | " serve" | " completion" | " log" | " log accept-loss" => false,
+        " init" | " cluster certs" | " account first-key" | " account operator-key" => true,
+        _ => return Vec::new(),
     };
-    let is_given = |option: &&str| matches.value_source(option) == Some(ValueSource::CommandLine);
-    let given = unheeded.into_iter().find(is_given)?;
-    Some((name, if given == "timeout_seconds" { "timeout-seconds" } else { given }))
+    let options = fanfare_cli::GlobalOptions::augment_args(Command::new("fanfare"));
+    options.get_arguments().filter(|option| !uses_output || option.get_id() != "output").cloned().collect()
 }
 
 #[cfg(test)]
@@ -42,7 +56,16 @@ mod tests {
 
     #[test]
     fn every_command_is_consistent_beside_the_others() {
-        Arguments::command().debug_assert();
+        command().debug_assert();
+    }
+
+    #[test]
+    fn help_lists_only_the_client_options_that_a_command_uses() {
+        let listed = |name: &str| {
+            let help = parse_line(&["fanfare", name, "--help"].map(OsString::from)).unwrap_err().to_string();
+            (help.contains("--addr <"), help.contains("--output <"))
+        };
+        assert_eq!(["serve", "init", "status"].map(listed), [(false, false), (false, true), (true, true)]);
     }
 
     #[test]
@@ -50,10 +73,11 @@ mod tests {
         let parse = |line: &str| parse_line(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
         for line in [
             "fanfare --addr http://h:1 serve",
-            "fanfare serve --timeout-seconds 5",
+            "fanfare serve --request-timeout 5s",
             "fanfare dev -o json",
             "fanfare receiver --key k",
             "fanfare init --key k",
+            "fanfare cluster certs node-1 --ca ca.crt",
         ] {
             let error = parse(line).map(drop).expect_err(line);
             assert_eq!(error.kind(), ErrorKind::ArgumentConflict, "{line}");
