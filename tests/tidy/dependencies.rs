@@ -30,7 +30,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("sinks", &[]),
     ("activity", &["cluster", "partition", "catalog", "sinks", "proto"]),
     ("delivery", &["activity", "cluster", "partition", "catalog", "json-schema", "sinks"]),
-    ("control", &["activity", "catalog", "json-schema", "sinks", "delivery", "cluster"]),
+    ("query", &["delivery", "cluster", "partition", "catalog"]),
+    (
+        "control",
+        &["query", "activity", "catalog", "json-schema", "sinks", "delivery", "cluster", "partition"],
+    ),
     (
         "node",
         &["control", "delivery", "activity", "sinks", "ingest", "cluster", "catalog", "partition", "raft"],

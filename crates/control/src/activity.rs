@@ -1,12 +1,12 @@
 //! An account's logs: attempts, errors, audit. Records outlive the objects that they name.
 
 use fanfare_activity::{
-    ActivityError, ActivityQuery, ActivityRecord, AttemptFilter, AttemptOutcome, AttemptRecord, ErrorRecord,
-    RecordFilter,
+    ActivityError, ActivityQuery, ActivityReader, ActivityRecord, AttemptFilter, AttemptOutcome,
+    AttemptRecord, ErrorRecord, RecordFilter,
 };
 use fanfare_catalog::{AuditRecord, Tenant};
-use fanfare_delivery::EventStatus;
 use fanfare_model::{EventIdHash, Offset, SinkId, SubscriptionId, Timestamp};
+use fanfare_query::EventStatus;
 
 use crate::{
     control::Control,
@@ -113,7 +113,8 @@ impl Control {
     ) -> Result<Listed<R, u64>, ControlError> {
         let ActivityRequest { from, before, page: ListRequest { after, limit } } = request;
         let query = ActivityQuery { account: tenant.account(), from, before, end: after.map(Offset), limit };
-        match self.delivery.activity().list(query, filter).await {
+        let reader = ActivityReader { catalog: &self.catalog, directory: self.directory() };
+        match reader.list(query, filter).await {
             Ok(page) => Ok(Listed { items: page.records, next: page.next.map(|next| next.0) }),
             Err(ActivityError::Route(elsewhere)) => Err(elsewhere.into()),
             Err(ActivityError::Read(damage)) => {
@@ -138,6 +139,6 @@ impl Control {
         }
         let stored =
             self.stored_subscription(tenant, self.subscription_id(tenant, "subscription_id", subscription)?)?;
-        self.delivery.event_status(&stored, EventIdHash::of(source, id)).await.map_err(unreadable)
+        self.queries().event_status(&stored, EventIdHash::of(source, id)).await.map_err(unreadable)
     }
 }

@@ -3,11 +3,13 @@
 use std::{fmt::Display, str::FromStr, sync::Arc};
 
 use fanfare_catalog::{AccountView, Catalog, ChangeError, RequestId, Tenant};
+use fanfare_cluster::Directory;
 use fanfare_delivery::Delivery;
 use fanfare_environment::Environment;
 use fanfare_fairness::FairLimiter;
 use fanfare_json_schema::{IncompatibleVersions, check_compatibility};
 use fanfare_model::{AccountId, Compatibility};
+use fanfare_query::Queries;
 use fanfare_sinks::Factory;
 
 use crate::{
@@ -71,6 +73,14 @@ impl Control {
         }
         check_etag(etag, stored)?;
         Ok(self.catalog.expecting(tenant, stored.revision()))
+    }
+
+    pub(crate) fn directory(&self) -> &Directory {
+        self.delivery.directory()
+    }
+
+    pub(crate) fn queries(&self) -> Queries<'_> {
+        Queries { catalog: &self.catalog, directory: self.directory(), delivery: &self.delivery }
     }
 
     /// The tenant's part of the newest catalog.

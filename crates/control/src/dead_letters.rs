@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use fanfare_catalog::Tenant;
-use fanfare_delivery::{
-    DeadLetter, DeadLetterError, DeadLetterFilter, DeadLetterOrder, DeadLetterQuery, Reason,
-};
+use fanfare_delivery::{DeadLetter, DeadLetterError, DeadLetterFilter};
 use fanfare_model::Timestamp;
+use fanfare_partition::Reason;
+use fanfare_query::{DeadLetterOrder, DeadLetterQuery};
 
 use crate::{
     control::{Control, check_name},
@@ -50,7 +50,7 @@ impl Control {
         let (filter, order) = (wanted.filter.parse()?, wanted.order);
         let ListRequest { after, limit } = request;
         let query = DeadLetterQuery { subscription, filter, order, limit, after };
-        let page = self.delivery.list_dead_letters(tenant.account(), query).await.map_err(unreadable)?;
+        let page = self.queries().list_dead_letters(tenant.account(), query).await.map_err(unreadable)?;
         Ok(Listed { items: page.letters, next: page.next })
     }
 
@@ -61,7 +61,7 @@ impl Control {
             return Err(FieldViolation::required("id").into());
         }
         check_name("id", id)?;
-        let dead_letter = self.delivery.dead_letter(tenant.account(), id).await.map_err(unreadable)?;
+        let dead_letter = self.queries().dead_letter(tenant.account(), id).await.map_err(unreadable)?;
         dead_letter.ok_or_else(|| ControlError::DeadLetterUnknown { id: id.to_owned() })
     }
 }

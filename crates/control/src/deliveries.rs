@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, ops::Bound};
 
 use fanfare_catalog::{ChangeError, ObjectKind, Tenant};
-use fanfare_delivery::SubscriptionStats;
 use fanfare_model::{SinkId, SubscriptionId};
+use fanfare_query::SubscriptionStats;
 
 use crate::{
     control::Control,
@@ -18,7 +18,7 @@ impl Control {
     /// # Errors
     /// If a partition of the account has no leader, or is on another node.
     pub async fn ensure_stats_linearizable(&self, tenant: Tenant) -> Result<(), ControlError> {
-        Ok(self.delivery.recovered(tenant.account()).await?)
+        Ok(self.queries().ensure_linearizable(tenant.account()).await?)
     }
 
     /// Counts of a subscription's events by outcome, and the state of its deliveries. Those of a deleted subscription can
@@ -30,7 +30,7 @@ impl Control {
         let id = self.subscription_id(tenant, "id", id)?;
         self.check_outcomes(tenant)?;
         let unknown = || ChangeError::NotFound { kind: ObjectKind::Subscription, name: id.to_string() };
-        Ok(self.delivery.stats(tenant.account(), id)?.ok_or_else(unknown)?)
+        Ok(self.queries().stats(tenant.account(), id)?.ok_or_else(unknown)?)
     }
 
     /// As [`Self::subscription_stats`], with the time to loss also where this node does not lead.
@@ -43,14 +43,14 @@ impl Control {
         id: &str,
     ) -> Result<SubscriptionStats, ControlError> {
         let mut stats = self.subscription_stats(tenant, id)?;
-        stats.read_times(&self.delivery, self.subscription_id(tenant, "id", id)?).await;
+        self.queries().add_pending_times(&mut stats, self.subscription_id(tenant, "id", id)?).await;
         Ok(stats)
     }
 
     /// The earlier sink that pending events of the subscription still go to.
     #[must_use]
     pub fn draining_sink(&self, tenant: Tenant, id: &str) -> Option<SinkId> {
-        self.delivery.draining_sink(tenant.account(), id.parse().ok()?)
+        self.queries().draining_sink(tenant.account(), id.parse().ok()?)
     }
 
     /// All stats that [`Self::timed_subscription_stats`] answers, by the id of the subscription.
@@ -64,14 +64,14 @@ impl Control {
     ) -> Result<Listed<(SubscriptionId, SubscriptionStats), SubscriptionId>, ControlError> {
         self.check_outcomes(tenant)?;
         let mut ids: BTreeSet<_> = self.account(tenant)?.subscriptions.keys().copied().collect();
-        ids.extend(self.delivery.deleted(tenant.account()));
+        ids.extend(self.queries().deleted_subscriptions(tenant.account()));
         let mut found = Vec::new();
         for id in ids.range((request.start(), Bound::Unbounded)) {
             if found.len() > request.limit {
                 break;
             }
-            if let Some(mut stats) = self.delivery.stats(tenant.account(), *id)? {
-                stats.read_times(&self.delivery, *id).await;
+            if let Some(mut stats) = self.queries().stats(tenant.account(), *id)? {
+                self.queries().add_pending_times(&mut stats, *id).await;
                 found.push((*id, (*id, stats)));
             }
         }
@@ -79,7 +79,7 @@ impl Control {
     }
 
     fn check_outcomes(&self, tenant: Tenant) -> Result<(), ControlError> {
-        match self.delivery.damage(tenant.account()) {
+        match self.queries().damage(tenant.account()) {
             Some(damage) => Err(ControlError::Damaged { damage, consequence: Unreadable::OutcomesUnknown }),
             None => Ok(()),
         }

@@ -1,9 +1,10 @@
 //! Reasons why a request is not carried out.
 
 use fanfare_catalog::{ChangeError, ObjectKind, Role};
-use fanfare_delivery::{ReadError, RouteError};
+use fanfare_cluster::RouteError;
 use fanfare_json_schema::{IncompatibleVersions, SchemaProblem};
 use fanfare_model::{RedriveId, SubscriptionId};
+use fanfare_partition::ReadError;
 use fanfare_sinks::{ConfigError, Failure};
 
 /// Reason why a request is not carried out.

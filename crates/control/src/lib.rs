@@ -32,14 +32,13 @@ pub use fanfare_catalog::{
 };
 pub use fanfare_cluster::{
     ClusterControl, ClusterStatus, LeaderChangeError, MembershipChangeError, NodeState, NodeStatus,
-    PartitionStatus, ReplicaState, ReplicaStatus,
+    PartitionStatus, ReplicaState, ReplicaStatus, RouteError,
 };
-pub use fanfare_delivery::{
-    DeadLetter, DeadLetterFilter, DeadLetterOrder, EventStatus, ReadError, Redrive, RedriveKind,
-    RedriveState, RouteError, State as DeliveryState, SubscriptionStats, Withdrawals,
-};
+pub use fanfare_delivery::{DeadLetter, DeadLetterFilter};
 pub use fanfare_json_schema::{SchemaProblem, dataschema_uri};
 pub use fanfare_model::Compatibility;
+pub use fanfare_partition::{ReadError, Redrive, RedriveKind, RedriveState, Withdrawals};
+pub use fanfare_query::{DeadLetterOrder, EventStatus, State as DeliveryState, SubscriptionStats};
 pub use fanfare_sinks::{ConfigError, Delivery, event_json};
 
 pub use self::{

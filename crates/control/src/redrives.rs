@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use fanfare_activity::audit_request;
 use fanfare_catalog::{Actor, AuditRecord, ChangeError, RequestId, Tenant};
-use fanfare_delivery::{CommandError, NewRedrive, Redrive, RedriveError, RedriveKind, Refusal, Withdrawals};
+use fanfare_delivery::{NewRedrive, RedriveError};
 use fanfare_model::{EventIdHash, RedriveId, Timestamp};
+use fanfare_partition::{CommandError, Redrive, RedriveKind, Refusal, Withdrawals};
 use serde_json::{Value, json};
 
 use crate::{
@@ -69,10 +70,8 @@ impl Control {
     /// If the account has no such redrive, or the dead letters are on another node.
     pub async fn redrive(&self, tenant: Tenant, id: &str) -> Result<Redrive, ControlError> {
         let id = parse_id::<RedriveId>("id", id)?;
-        let unknown = || ControlError::RedriveUnknown { id };
-        let redrives = self.delivery.redrives(tenant.account()).await;
-        let redrives = redrives.map_err(|error| of_redrive(error, unknown()))?;
-        redrives.into_iter().find(|redrive| redrive.start.id == id).ok_or_else(unknown)
+        let redrives = self.queries().redrives(tenant.account()).await?;
+        redrives.into_iter().find(|redrive| redrive.start.id == id).ok_or(ControlError::RedriveUnknown { id })
     }
 
     /// Redrives of the account that run or ended lately, or those of one subscription, by id.
@@ -87,11 +86,7 @@ impl Control {
     ) -> Result<Listed<Redrive, RedriveId>, ControlError> {
         let subscription =
             subscription_id.map(|id| self.subscription_id(tenant, "subscription_id", id)).transpose()?;
-        let redrives = match self.delivery.redrives(tenant.account()).await {
-            Ok(redrives) => redrives,
-            Err(RedriveError::Route(elsewhere)) => return Err(elsewhere.into()),
-            Err(RedriveError::Command(_)) => return Err(ChangeError::Unavailable.into()),
-        };
+        let redrives = self.queries().redrives(tenant.account()).await?;
         let chosen = redrives.into_iter().filter(|redrive| {
             subscription.is_none_or(|subscription| redrive.start.subscription == subscription)
                 && request.after.is_none_or(|after| redrive.start.id > after)
@@ -116,7 +111,7 @@ impl Control {
     /// # Errors
     /// If `id` is not a subscription ID or name.
     pub fn withdrawals(&self, tenant: Tenant, id: &str) -> Result<Withdrawals, ControlError> {
-        Ok(self.delivery.withdrawals(tenant.account(), self.subscription_id(tenant, "id", id)?))
+        Ok(self.queries().withdrawals(tenant.account(), self.subscription_id(tenant, "id", id)?))
     }
 
     /// Called before the request is carried out: a crash in between leaves a record too many, never a purge without one.
@@ -133,9 +128,7 @@ impl Control {
             after: Some(request),
             omitted: 0,
         };
-        audit_request(self.delivery.activity().directory, &record)
-            .await
-            .map_err(|_| ChangeError::Unavailable.into())
+        audit_request(self.directory(), &record).await.map_err(|_| ChangeError::Unavailable.into())
     }
 
     fn redrive_id(&self, tenant: Tenant, request_id: &str) -> Result<RedriveId, ControlError> {

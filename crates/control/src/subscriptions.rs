@@ -6,7 +6,7 @@ use std::{ops::Bound, sync::Arc};
 use fanfare_catalog::{
     AccountView, ChangeError, EventType, EventTypeStatus, NewSubscription, ObjectKind, Tenant,
 };
-use fanfare_model::{AccountId, SinkId, StartAt, SubscribedType, Subscription, SubscriptionId};
+use fanfare_model::{AccountId, PartitionId, SinkId, StartAt, SubscribedType, Subscription, SubscriptionId};
 
 use crate::{
     control::{Control, UpdateRounds},
@@ -128,7 +128,8 @@ impl Control {
                 let problem = format!("names partition {index}, and the account's events are in {own:?}");
                 return Err(FieldViolation::new("start.positions", problem).into());
             }
-            self.delivery.partition(*index).await?.offset_of(start).await.map_err(ControlError::Start)?;
+            let partition = self.directory().recovered(PartitionId::events(*index)).await?;
+            partition.offset_of(start).await.map_err(ControlError::Start)?;
         }
         Ok(())
     }
@@ -205,7 +206,7 @@ impl Control {
         let stored = self.stored_subscription(tenant, self.subscription_id(tenant, "id", id)?)?;
         self.catalog_at(tenant, etag, &*stored)?.delete_subscription(tenant, stored.id).await?;
         let reconciling = !self.reconciled(tenant.account(), stored.id).await;
-        let stats = self.delivery.stats(tenant.account(), stored.id).ok().flatten();
+        let stats = self.queries().stats(tenant.account(), stored.id).ok().flatten();
         let cancelled = stats.map_or(0, |stats| stats.cancelled_by_deletion());
         Ok(DeletedSubscription { cancelled, reconciling })
     }
@@ -252,7 +253,7 @@ impl Control {
     /// Waits until the partitions of the account have the newest state of the subscription; whether they do.
     async fn reconciled(&self, account: AccountId, id: SubscriptionId) -> bool {
         // A damaged partition never confirms: waiting for it would only delay the same answer.
-        self.delivery.damage(account).is_none() && self.delivery.reconciled(account, id).await.is_ok()
+        self.queries().damage(account).is_none() && self.delivery.reconciled(account, id).await.is_ok()
     }
 
     fn status_of(&self, subscription: Arc<Subscription>) -> SubscriptionStatus {

@@ -1,18 +1,18 @@
-//! The handle: runs a leader for each partition that this node leads, and answers questions about deliveries.
+//! The delivery handle. It starts and stops the per-partition tasks and exposes their live state.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
-use fanfare_activity::{ActivityReader, Recorder};
+use fanfare_activity::Recorder;
 use fanfare_catalog::Catalog;
 use fanfare_cluster::{Directory, RouteError};
 use fanfare_environment::Environment;
 use fanfare_json_schema::SchemaCache;
-use fanfare_model::{AccountId, PartitionId, SinkId, Stream, Subscription, SubscriptionId, Timestamp};
-use fanfare_partition::{Partition, ReadError};
+use fanfare_model::{AccountId, PartitionId, RedriveId, SinkId, Stream, Subscription, SubscriptionId};
+use fanfare_partition::{Partition, Redrive, StartRedrive};
 use fanfare_sinks::Factory;
 use tokio::{
     sync::{Notify, watch},
@@ -23,15 +23,16 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     DeliveryOptions,
     context::{DeliveryContext, Intervals, SharedLimits},
-    dead_letters::{DeadLetter, DeadLetterError, DeadLetterPage, DeadLetterQuery, DeadLetterStream},
+    dead_letters::DeadLetterStream,
     leader::PartitionSlot,
+    live_state::LiveState,
     memory_budget::MemoryBudget,
     metrics::{DeliveryMetrics, SubscriptionBacklog},
     partitions::{PartitionTasks, RESTART_MAX, Slots},
+    redrive::{NewRedrive, RedriveError},
     sink_lease::LeaseHolder,
     sink_permit::SinkAdmission,
     sink_pool::SinkPool,
-    stats::SubscriptionStats,
 };
 
 /// Memory for pinned schemas that are kept compiled.
@@ -69,8 +70,8 @@ pub enum ReconcileError {
 /// Runs deliveries for every partition this node leads. Cheap to clone.
 #[derive(Clone)]
 pub struct Delivery {
-    pub(crate) context: Arc<DeliveryContext>,
-    pub(crate) directory: Directory,
+    context: Arc<DeliveryContext>,
+    directory: Directory,
     slots: watch::Receiver<Arc<Slots>>,
     tasks: TaskTracker,
     cancel: CancellationToken,
@@ -160,103 +161,65 @@ impl Delivery {
         })
     }
 
-    /// The damage of the account's partitions on this node, if there is any: events of a damaged range can be neither
-    /// delivered nor accounted for.
-    #[must_use]
-    pub fn damage(&self, account: AccountId) -> Option<ReadError> {
-        let local = |partition| self.directory.local(partition).ok();
-        self.shard(account).into_iter().filter_map(local).find_map(|partition| partition.damage())
-    }
-
-    /// A partition of `events`, when all that was acknowledged is applied here.
+    /// Begins a redrive of the dead letters that the subscription has now. Returns when that is replicated; the work goes
+    /// on by itself, through restarts.
     ///
     /// # Errors
-    /// If it is not on this node, or recovers.
-    pub async fn partition(&self, index: u16) -> Result<Partition, RouteError> {
-        self.directory.recovered(PartitionId::events(index)).await
+    /// If the partition of the dead letters has no leader here, another redrive of the subscription runs, or there are too
+    /// many.
+    pub async fn start_redrive(&self, account: AccountId, new: NewRedrive) -> Result<Redrive, RedriveError> {
+        let NewRedrive { id, subscription, kind, filter } = new;
+        let partition = self.directory.recovered(self.dead_letters().partition_of(account)).await?;
+        let filter = filter.encode().into();
+        let started =
+            partition.start_redrive(StartRedrive { id, account, subscription, kind, filter }).await?;
+        self.context.redrive_started.notify_waiters();
+        Ok(started)
     }
 
-    /// Returns when all that was acknowledged in the account's partitions is applied here, so that [`Self::stats`] has it.
+    /// Cancels a redrive that runs. What was delivered stays so, and no letter is lost.
     ///
     /// # Errors
-    /// As [`Self::partition`].
-    pub async fn recovered(&self, account: AccountId) -> Result<(), RouteError> {
-        let view = self.context.catalog.view().account(account).cloned();
-        let reads_all =
-            view.is_some_and(|view| view.subscriptions.values().any(|one| one.includes_subaccounts));
-        let partitions =
-            if reads_all { self.directory.partitions_of(Stream::Events) } else { self.shard(account) };
-        for partition in partitions {
-            self.directory.recovered(partition).await?;
-        }
-        Ok(())
+    /// If the partition of the dead letters has no leader here, or the account has no such redrive.
+    pub async fn cancel_redrive(&self, account: AccountId, id: RedriveId) -> Result<Redrive, RedriveError> {
+        let partition = self.directory.recovered(self.dead_letters().partition_of(account)).await?;
+        Ok(partition.cancel_redrive(id, account).await?)
     }
 
-    /// Outcomes over all partitions of the account; none if the account has no such subscription, and had none within the
-    /// last 7 days.
-    ///
-    /// # Errors
-    /// If a partition is not on this node: numbers without it would look complete.
-    pub fn stats(
-        &self,
-        account: AccountId,
-        subscription: SubscriptionId,
-    ) -> Result<Option<SubscriptionStats>, RouteError> {
-        let configured = self.configured(account, subscription);
-        let mut stats = SubscriptionStats::default();
-        let mut now = Timestamp::default();
-        for id in self.partitions_of(account, subscription) {
-            let partition = self.directory.recovered_now(id)?;
-            now = now.max(partition.now());
-            match self.slot(&partition) {
-                Some(slot) => stats.add(&slot, account, subscription, self.context.now_ms()),
-                None => {
-                    if let Some(replicated) = partition.counters(account, subscription) {
-                        stats.add_replicated(&partition, &replicated);
-                    }
-                }
-            }
-        }
-        stats.conclude(configured.as_deref());
-        if self.context.options.paused {
-            stats.conclude_paused_node();
-        }
-        let is_known = configured.is_some() || !stats.partitions.is_empty() && !stats.is_past(now);
-        Ok(is_known.then_some(stats))
-    }
-
-    /// Subscriptions of the account that are gone and may have stats still.
+    /// Returns the in-memory state of a subscription, or `None` unless this node delivers for it from `partition`.
     #[must_use]
-    pub fn deleted(&self, account: AccountId) -> BTreeSet<SubscriptionId> {
-        let partitions = self.shard(account).into_iter().filter_map(|id| self.directory.local(id).ok());
-        let detached = partitions.flat_map(|partition| partition.detached_subscriptions(account));
-        detached.filter(|subscription| self.configured(account, *subscription).is_none()).collect()
-    }
-
-    /// # Errors
-    /// If a partition of the stream is not on this node, or cannot be read.
-    pub async fn list_dead_letters(
+    pub fn live_state(
         &self,
+        partition: &Partition,
         account: AccountId,
-        query: DeadLetterQuery,
-    ) -> Result<DeadLetterPage, DeadLetterError> {
-        self.context.dead_letters.list(account, query).await
+        id: SubscriptionId,
+    ) -> Option<LiveState> {
+        let subscription = self.slot(partition)?.subscription(account, id)?;
+        Some(LiveState::of(&subscription, partition.now(), self.context.now_ms()))
     }
 
-    /// # Errors
-    /// As [`Self::list_dead_letters`].
-    pub async fn dead_letter(
-        &self,
-        account: AccountId,
-        id: &str,
-    ) -> Result<Option<DeadLetter>, DeadLetterError> {
-        self.context.dead_letters.get(account, id).await
-    }
-
-    /// The logs of attempts, errors and changes.
+    /// Returns true if this node is delivering from `partition`.
     #[must_use]
-    pub fn activity(&self) -> ActivityReader<'_> {
-        ActivityReader { catalog: &self.context.catalog, directory: &self.directory }
+    pub fn is_leading(&self, partition: &Partition) -> bool {
+        self.slot(partition).is_some_and(|slot| slot.is_leading())
+    }
+
+    /// Returns true if the operator has paused all deliveries on this node.
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.context.options.paused
+    }
+
+    /// Returns the stream that dead letters are written to.
+    #[must_use]
+    pub fn dead_letters(&self) -> &DeadLetterStream {
+        &self.context.dead_letters
+    }
+
+    /// Returns the directory passed to [`Self::start`].
+    #[must_use]
+    pub fn directory(&self) -> &Directory {
+        &self.directory
     }
 
     /// Requests under way to each sink that has any. A worker that is about to send counts as one until [`Self::shutdown`].
@@ -294,8 +257,9 @@ impl Delivery {
         self.tasks.wait().await;
     }
 
-    /// The partitions that the account's events go to; all, if the catalog does not know it.
-    fn shard(&self, account: AccountId) -> Vec<PartitionId> {
+    /// Returns the partitions that store the account's events, or all partitions if the account is not in the catalog.
+    #[must_use]
+    pub fn shard(&self, account: AccountId) -> Vec<PartitionId> {
         let view = self.context.catalog.view();
         match view.account(account) {
             Some(account) => {
@@ -305,8 +269,9 @@ impl Delivery {
         }
     }
 
-    /// The partitions that the subscription reads, or read until it was deleted.
-    pub(crate) fn partitions_of(&self, account: AccountId, subscription: SubscriptionId) -> Vec<PartitionId> {
+    /// Returns the partitions that the subscription reads, or read until it was deleted.
+    #[must_use]
+    pub fn partitions_of(&self, account: AccountId, subscription: SubscriptionId) -> Vec<PartitionId> {
         let shard = self.shard(account);
         let counts = |local: &Partition| {
             !shard.contains(&local.id()) && local.counters(account, subscription).is_some()

@@ -15,14 +15,13 @@ use fanfare_catalog::AccountView;
 use fanfare_json_schema::SchemaCache;
 use fanfare_model::Subscription;
 
-pub(crate) use self::{
-    history::{AttachedFilters, FilterHistory},
-    record::{FilterRecord, FilterRecordError},
-};
 pub use self::{
+    history::AttachedFilters,
     index::{AccountIndex, FilterIndex, SlotId, TypeMatch},
+    record::FilterRecordError,
     schema_pin::SchemaPin,
 };
+pub(crate) use self::{history::FilterHistory, record::FilterRecord};
 
 /// The event types that one filter matches, ready for matching.
 #[derive(Clone, Debug, Default)]
@@ -60,6 +59,19 @@ impl Filter {
     #[must_use]
     pub fn of_prefix(prefix: &str) -> Self {
         Self { types: [].into(), prefixes: [prefix.into()].into() }
+    }
+
+    /// Decodes the filter of an attachment, without its pinned schemas. Returns `None` if the bytes are not a supported
+    /// filter.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        Some(Self::without_pins(&FilterRecord::decode(bytes).ok()?))
+    }
+
+    /// Returns true if the filter selects events of this type.
+    #[must_use]
+    pub fn matches(&self, event_type: &str) -> bool {
+        self.match_type(event_type).is_some()
     }
 
     pub(crate) fn without_pins(record: &FilterRecord) -> Self {

@@ -6,10 +6,9 @@
 //! `matched = delivered + dead-lettered + expired + cancelled + pending`, at any moment.
 
 mod delivery;
-mod event_status;
+mod live_state;
 mod metrics;
 mod options;
-mod stats;
 
 mod context;
 mod leader;
@@ -36,19 +35,24 @@ mod sink_pool;
 
 mod attempt_metrics;
 
-pub use fanfare_cluster::RouteError;
-pub use fanfare_partition::{
-    CommandError, ReadError, Reason, Redrive, RedriveKind, RedriveState, Refusal, Withdrawals,
-};
-
 pub use self::{
     attempt_metrics::AttemptMetrics,
-    dead_letters::{DeadLetter, DeadLetterError, DeadLetterOrder, DeadLetterPage, DeadLetterQuery},
+    dead_letters::{DeadLetter, DeadLetterError, DeadLetterKey, DeadLetterStream},
     delivery::{Delivery, DeliveryParts, ReconcileError},
-    event_status::EventStatus,
-    filter::{AccountIndex, Filter, FilterIndex, SchemaPin, SlotId, TypeMatch},
+    filter::{
+        AccountIndex, AttachedFilters, Filter, FilterIndex, FilterRecordError, SchemaPin, SlotId, TypeMatch,
+    },
+    live_state::LiveState,
     metrics::{DeliveryMetrics, SubscriptionBacklog},
     options::{DeliveryOptions, RetryPolicy},
     redrive::{DeadLetterFilter, NewRedrive, RedriveError},
-    stats::{State, SubscriptionStats, Timestamps},
 };
+
+// The tests observe deliveries through `fanfare-query`. As a dev-dependency, it would link a second copy of this crate
+// with incompatible types, so its sources are compiled into the test build instead.
+#[cfg(test)]
+extern crate self as fanfare_delivery;
+#[cfg(test)]
+#[path = "../../query/src/lib.rs"]
+#[allow(dead_code, unreachable_pub, unused_imports, reason = "the tests use only part of the crate")]
+mod query;

@@ -289,6 +289,12 @@ impl Partition {
         self.readable()?.reader.offset_at(time).await
     }
 
+    /// Returns the append time of the event at `offset`, or `None` if it cannot be read.
+    pub async fn append_time_at(&self, offset: Offset) -> Option<Timestamp> {
+        let chunk = self.read(offset, AccountFilter::All, 1).await.ok()?;
+        Some(chunk.batches.first()?.events().next()?.append_time)
+    }
+
     /// First offset of what begins at `start`.
     ///
     /// # Errors

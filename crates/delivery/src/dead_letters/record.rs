@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use fanfare_codec::{Malformed, Reader, Writer};
 use fanfare_model::{EventIdHash, Offset, SubscriptionId, Timestamp};
-use fanfare_partition::Reason;
+use fanfare_partition::{Partition, ReadError, Reason, StoredEvent};
 
 const MAGIC: &[u8; 4] = b"FFDL";
 const VERSION: u8 = 2;
@@ -42,11 +42,11 @@ pub struct DeadLetter {
 
 /// The identity of a dead letter: one event of one epoch of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DeadLetterKey {
-    pub(crate) subscription: SubscriptionId,
-    pub(crate) epoch: u64,
-    pub(crate) partition: u16,
-    pub(crate) offset: Offset,
+pub struct DeadLetterKey {
+    pub subscription: SubscriptionId,
+    pub epoch: u64,
+    pub partition: u16,
+    pub offset: Offset,
 }
 
 impl DeadLetterKey {
@@ -71,7 +71,7 @@ pub(crate) struct DeadLetterRecord<'a> {
 
 /// The reason that stored bytes are no dead letter that this program can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum DecodeError {
+enum DecodeError {
     #[error("the dead letter has version {0}, this program reads version {VERSION}")]
     Version(u8),
     #[error("the dead letter has the unknown reason {0}")]
@@ -102,11 +102,23 @@ impl DeadLetterRecord<'_> {
 }
 
 impl DeadLetter {
+    /// Decodes an entry of a dead-letter partition. The returned event shares memory with `event`.
+    ///
+    /// # Errors
+    /// Returns [`ReadError::DataLoss`] if the entry is malformed or has an unsupported version.
+    pub fn from_stored(partition: &Partition, event: &StoredEvent) -> Result<Self, ReadError> {
+        Self::decode(&event.bytes).map_err(|error| ReadError::DataLoss {
+            partition: partition.id(),
+            detail: error.to_string(),
+            offsets: event.offset..event.offset.plus(1),
+        })
+    }
+
     /// The event of the result shares the memory of `bytes`.
     ///
     /// # Errors
     /// If the bytes are malformed, or of a version or with a reason that this program does not know.
-    pub(super) fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
+    fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes, "dead letter");
         if reader.array()? != *MAGIC {
             return Err(Malformed("dead letter").into());

@@ -4,15 +4,15 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use fanfare_cluster::{Directory, RouteError};
-use fanfare_model::{AccountId, EventIdHash, KeyHash, Offset, PartitionId, Stream};
+use fanfare_model::{AccountId, KeyHash, Offset, PartitionId, Stream};
 use fanfare_partition::{
-    AccountFilter, AppendError, Partition, ReadError, Reason, RecordBatchBuilder, StartRedrive, StoredEvent,
+    AccountFilter, AppendError, Partition, ReadError, Reason, RecordBatchBuilder, StartRedrive,
 };
 
 use super::{DeadLetter, DeadLetterKey, DeadLetterRecord, LetterPage, StoredLetter};
 
-/// Size of one read while listing.
-pub(super) const LIST_BYTES: u64 = 256 << 10;
+/// Size of one log read for a redrive.
+const READ_BYTES: u64 = 256 << 10;
 /// Letters of a redrive that are in memory at once: as many may come again after a crash.
 const REDRIVE_PAGE_MAX: usize = 64;
 
@@ -26,8 +26,8 @@ pub enum DeadLetterError {
 }
 
 /// Writes and reads dead letters. All dead letters of an account go to one partition, so that they have an order.
-pub(crate) struct DeadLetterStream {
-    pub(super) directory: Directory,
+pub struct DeadLetterStream {
+    directory: Directory,
 }
 
 impl DeadLetterStream {
@@ -56,7 +56,7 @@ impl DeadLetterStream {
     ///
     /// # Errors
     /// If the stream cannot be read at present.
-    pub(crate) async fn reason_of(
+    pub async fn reason_of(
         &self,
         account: AccountId,
         key: &DeadLetterKey,
@@ -70,43 +70,9 @@ impl DeadLetterStream {
             Err(ReadError::DataLoss { .. }) => return Ok(None),
             stored => stored?,
         };
-        Ok(stored.and_then(|event| decode(&partition, &event).ok()).map(|letter| letter.settled_as))
-    }
-
-    /// None if the account has no dead letter with this id.
-    ///
-    /// # Errors
-    /// If a partition is not on this node or cannot be read, or the dead letter cannot be decoded.
-    pub(crate) async fn get(
-        &self,
-        account: AccountId,
-        id: &str,
-    ) -> Result<Option<DeadLetter>, DeadLetterError> {
-        let Some(id) = u128::from_str_radix(id, 16).ok().filter(|_| id.len() == 32) else { return Ok(None) };
-        for partition in self.directory.partitions_of(Stream::DeadLetters) {
-            let partition = self.directory.recovered(partition).await?;
-            if let Some(event) = partition.find(account, EventIdHash(id)).await?
-                && !partition.is_withdrawn(event.offset)
-            {
-                let mut letter = decode(&partition, &event)?;
-                letter.event = Bytes::copy_from_slice(&letter.event);
-                return Ok(Some(letter));
-            }
-        }
-        Ok(None)
-    }
-
-    /// The account's partition, when it has applied all that was acknowledged.
-    ///
-    /// # Errors
-    /// If the partition is not on this node.
-    pub(crate) async fn home(&self, account: AccountId) -> Result<Partition, RouteError> {
-        self.directory.recovered(self.partition_of(account)).await
-    }
-
-    /// As [`Self::home`], without a wait. None if the partition is not on this node.
-    pub(crate) fn home_now(&self, account: AccountId) -> Option<Partition> {
-        self.directory.local(self.partition_of(account)).ok()
+        Ok(stored
+            .and_then(|event| DeadLetter::from_stored(&partition, &event).ok())
+            .map(|letter| letter.settled_as))
     }
 
     /// Letters of a redrive within `range` that are listed and that `takes` chooses. A letter that cannot be decoded is
@@ -125,11 +91,11 @@ impl DeadLetterStream {
         if from == range.end {
             return Ok(LetterPage { letters: Vec::new(), next: from });
         }
-        let chunk = partition.read(from, AccountFilter::One(of.account), LIST_BYTES).await?;
+        let chunk = partition.read(from, AccountFilter::One(of.account), READ_BYTES).await?;
         let mut letters: Vec<StoredLetter> = Vec::new();
         let events = chunk.batches.iter().flat_map(|batch| batch.events());
         for event in events.take_while(|event| event.offset < range.end) {
-            let Ok(mut letter) = decode(partition, &event) else { continue };
+            let Ok(mut letter) = DeadLetter::from_stored(partition, &event) else { continue };
             let is_chosen = letter.subscription == of.subscription
                 && !partition.is_withdrawn(event.offset)
                 && takes(&letter);
@@ -145,22 +111,14 @@ impl DeadLetterStream {
         Ok(LetterPage { letters, next: chunk.next.max(from.plus(1)).min(range.end) })
     }
 
-    /// The partition that takes the account's dead letters. The directory does not find it if there is none.
-    fn partition_of(&self, account: AccountId) -> PartitionId {
+    /// Returns the partition that stores the account's dead letters and redrives. If the stream has no partitions yet, the
+    /// id does not resolve in the directory.
+    #[must_use]
+    pub fn partition_of(&self, account: AccountId) -> PartitionId {
         let partitions = self.directory.partitions_of(Stream::DeadLetters);
         let count = partitions.len().max(1) as u64;
         let index = usize::try_from(KeyHash::of(&account.to_string()).0 % count);
         let index = index.expect("a remainder of a length is an index");
         partitions.get(index).copied().unwrap_or(PartitionId { stream: Stream::DeadLetters, index: 0 })
     }
-}
-
-/// # Errors
-/// If the event is no dead letter that this program can read.
-pub(super) fn decode(partition: &Partition, event: &StoredEvent) -> Result<DeadLetter, ReadError> {
-    DeadLetter::decode(&event.bytes).map_err(|error| ReadError::DataLoss {
-        partition: partition.id(),
-        detail: error.to_string(),
-        offsets: event.offset..event.offset.plus(1),
-    })
 }

@@ -45,7 +45,11 @@ use fanfare_sinks::{
 use tokio::time::{interval, timeout};
 
 use super::*;
-use crate::{RetryPolicy, State, leader::LeaderContext};
+use crate::{
+    DeadLetter, DeadLetterError, RetryPolicy,
+    leader::LeaderContext,
+    query::{DeadLetterQuery, Queries, State, SubscriptionStats},
+};
 
 /// Longer than anything here takes on a busy machine; a test that waits this long has failed.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -255,6 +259,10 @@ impl World {
         Self::open(Machine { fs, ..machine }, Some(key)).await
     }
 
+    fn queries(&self) -> Queries<'_> {
+        Queries { catalog: &self.catalog, directory: self.delivery.directory(), delivery: &self.delivery }
+    }
+
     fn tenant(&self) -> Tenant {
         self.catalog.authenticate(&self.key).expect("the key was made here")
     }
@@ -333,7 +341,7 @@ impl World {
     }
 
     fn stats(&self, subscription: &Subscription) -> SubscriptionStats {
-        let stats = self.delivery.stats(subscription.account, subscription.id);
+        let stats = self.queries().stats(subscription.account, subscription.id);
         let stats = stats.expect("all partitions are here").expect("the subscription exists");
         check_account(&stats);
         stats

@@ -15,7 +15,7 @@ const FILTERS_MAX: usize = 64;
 
 /// The filters of an attachment that are still needed.
 #[derive(Debug)]
-pub(crate) struct AttachedFilters {
+pub struct AttachedFilters {
     /// Ascending; each is in effect from its offset to the next one's. Never empty. Encoded, and mostly shared with the partition.
     spans: Arc<[AttachedFilter]>,
 }
@@ -23,7 +23,7 @@ pub(crate) struct AttachedFilters {
 impl AttachedFilters {
     /// # Errors
     /// If this program cannot apply the attachment's filters.
-    pub(crate) fn of(attachment: &Attachment) -> Result<Self, FilterRecordError> {
+    pub fn of(attachment: &Attachment) -> Result<Self, FilterRecordError> {
         for attached in attachment.filters.iter() {
             FilterRecord::decode(&attached.filter)?;
         }
@@ -55,7 +55,7 @@ impl AttachedFilters {
     }
 
     /// The sink of the event at `offset`, and the offset at which another sink follows, if one does.
-    pub(crate) fn sink_at(
+    pub fn sink_at(
         &self,
         offset: Offset,
         subscription: &Subscription,

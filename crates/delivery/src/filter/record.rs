@@ -30,7 +30,7 @@ pub(crate) struct FilterRecord {
 
 /// The reason that bytes are no filter that this program can apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum FilterRecordError {
+pub enum FilterRecordError {
     #[error("the filter has version {0}, but this binary supports only version {VERSION}")]
     Version(u16),
     /// Ignoring the expression would deliver events that the subscription excludes.

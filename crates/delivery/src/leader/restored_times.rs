@@ -5,10 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 use super::LeaderContext;
-use crate::{
-    stats::append_time_at,
-    subscription::{Subscription, event::SubscriptionEvent},
-};
+use crate::subscription::{Subscription, event::SubscriptionEvent};
 
 /// Time in which workers read most backlogs themselves.
 const HEAD_START: Duration = Duration::from_secs(1);
@@ -32,7 +29,7 @@ async fn read(context: Arc<LeaderContext>, restored: Vec<Arc<Subscription>>) {
             machine.low_water().filter(|_| !machine.is_active() || machine.oldest_append_time().is_none())
         };
         if let Some(offset) = unread
-            && let Some(append_time) = append_time_at(&context.partition, offset).await
+            && let Some(append_time) = context.partition.append_time_at(offset).await
         {
             context.update(&subscription, |machine, inputs, actions| {
                 machine.on(SubscriptionEvent::OldestRead { offset, append_time }, inputs, actions);

@@ -29,11 +29,7 @@ impl PartitionSlot {
 
     /// True if the partition is led here or elsewhere.
     pub(crate) fn has_leader(&self) -> bool {
-        self.is_leading() || self.is_led_elsewhere()
-    }
-
-    pub(crate) fn is_led_elsewhere(&self) -> bool {
-        matches!(*self.partition.role().borrow(), Role::Follower { .. })
+        self.is_leading() || matches!(*self.partition.role().borrow(), Role::Follower { .. })
     }
 
     /// The subscription, if this node leads the partition and the subscription is attached.

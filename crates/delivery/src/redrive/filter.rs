@@ -10,7 +10,7 @@ use fanfare_codec::{Malformed, Reader, Writer};
 use fanfare_model::Timestamp;
 use fanfare_partition::{Reason, Redrive};
 
-use crate::DeadLetter;
+use crate::dead_letters::DeadLetter;
 
 const VERSION: u8 = 1;
 
@@ -36,7 +36,9 @@ impl DeadLetterFilter {
         Self::decode(&redrive.start.filter).ok()
     }
 
-    pub(crate) fn takes(&self, letter: &DeadLetter) -> bool {
+    /// Returns true if the filter selects the dead letter.
+    #[must_use]
+    pub fn takes(&self, letter: &DeadLetter) -> bool {
         let has_id = || u128::from_str_radix(&letter.id, 16).is_ok_and(|id| self.ids.contains(&id));
         (self.ids.is_empty() || has_id())
             && (self.reasons.is_empty() || self.reasons.contains(&letter.settled_as))
@@ -44,7 +46,7 @@ impl DeadLetterFilter {
             && self.before.is_none_or(|before| letter.time < before)
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new();
         out.u8(VERSION).count(self.ids.len());
         self.ids.iter().for_each(|id| {

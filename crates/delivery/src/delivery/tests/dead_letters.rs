@@ -1,9 +1,10 @@
-use fanfare_partition::{AccountFilter, AppendError, Reason};
+use fanfare_partition::{AccountFilter, AppendError, ReadError, Reason};
 
 use super::*;
 use crate::{
-    DeadLetterFilter, DeadLetterOrder,
+    DeadLetterFilter,
     dead_letters::{DeadLetterKey, DeadLetterRecord},
+    query::DeadLetterOrder,
 };
 
 const KEYS: [&str; 5] = ["a", "b", "poison", "c", "d"];
@@ -11,7 +12,7 @@ const POISON: usize = 2;
 
 pub(super) async fn dead_letters(world: &World, subscription: &Subscription) -> Vec<DeadLetter> {
     let query = DeadLetterQuery { subscription: Some(subscription.id), ..DeadLetterQuery::default() };
-    world.delivery.list_dead_letters(subscription.account, query).await.unwrap().letters
+    world.queries().list_dead_letters(subscription.account, query).await.unwrap().letters
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,9 +49,9 @@ async fn failing_key_is_parked_alone_and_becomes_dead_letters_after_its_last_att
     assert_eq!(stored.collect::<Vec<_>>(), expected, "the oldest of the key, in order");
     assert!(letters.iter().all(|letter| (letter.attempts, letter.reason) == (4, "attempts_exhausted")));
     assert!(letters[0].detail.contains("503") && letters[0].detail.contains("cannot take it"));
-    let again = world.delivery.dead_letter(orders.account, &letters[0].id).await.unwrap();
+    let again = world.queries().dead_letter(orders.account, &letters[0].id).await.unwrap();
     assert_eq!(again.as_ref(), Some(&letters[0]));
-    assert_eq!(world.delivery.dead_letter(orders.account, &"0".repeat(32)).await.unwrap(), None);
+    assert_eq!(world.queries().dead_letter(orders.account, &"0".repeat(32)).await.unwrap(), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -76,7 +77,7 @@ async fn rejected_events_become_dead_letters_among_delivered_ones_and_are_listed
     let (mut after, mut offsets) = (None, Vec::new());
     loop {
         let query = DeadLetterQuery { limit: 7, after, ..DeadLetterQuery::default() };
-        let page = world.delivery.list_dead_letters(orders.account, query).await.unwrap();
+        let page = world.queries().list_dead_letters(orders.account, query).await.unwrap();
         assert!(page.letters.len() <= 7);
         offsets.extend(page.letters.into_iter().map(|letter| letter.offset));
         after = page.next;
@@ -88,7 +89,7 @@ async fn rejected_events_become_dead_letters_among_delivered_ones_and_are_listed
     offsets.dedup();
     assert_eq!(offsets.len(), 20, "no dead letter is on two pages");
     let other = AccountId::from_bytes([9; 16]);
-    let foreign = world.delivery.list_dead_letters(other, DeadLetterQuery::default()).await.unwrap();
+    let foreign = world.queries().list_dead_letters(other, DeadLetterQuery::default()).await.unwrap();
     assert!(foreign.letters.is_empty(), "another account sees nothing");
 }
 
@@ -200,7 +201,7 @@ async fn page_of_large_dead_letters_ends_at_a_mebibyte_and_the_next_continues() 
     let (mut after, mut pages, mut offsets) = (None, Vec::new(), Vec::new());
     loop {
         let query = DeadLetterQuery { after, ..DeadLetterQuery::default() };
-        let page = world.delivery.list_dead_letters(orders.account, query).await.unwrap();
+        let page = world.queries().list_dead_letters(orders.account, query).await.unwrap();
         pages.push(page.letters.len());
         offsets.extend(page.letters.iter().map(|letter| letter.offset.0));
         after = page.next;
@@ -227,7 +228,7 @@ async fn undecodable_dead_letter_is_an_error_that_names_its_offset() {
 
     let list = async |after| {
         let query = DeadLetterQuery { after, ..DeadLetterQuery::default() };
-        world.delivery.list_dead_letters(orders.account, query).await
+        world.queries().list_dead_letters(orders.account, query).await
     };
     let first = list(None).await.unwrap();
     assert_eq!(first.letters.len(), 1, "the page ends before the undecodable dead letter");
@@ -236,7 +237,7 @@ async fn undecodable_dead_letter_is_an_error_that_names_its_offset() {
     assert_eq!(*offsets, Offset(1)..Offset(2));
     assert!(error.to_string().contains("version 255"), "{error}");
     let id = format!("{:032x}", key.id().0);
-    assert!(world.delivery.dead_letter(orders.account, &id).await.is_err());
+    assert!(world.queries().dead_letter(orders.account, &id).await.is_err());
 }
 
 /// All pages: how many letters each has, and the offsets of their events.
@@ -244,7 +245,7 @@ async fn pages(world: &World, account: AccountId, query: DeadLetterQuery) -> (Ve
     let (mut after, mut sizes, mut offsets) = (None, Vec::new(), Vec::new());
     loop {
         let query = DeadLetterQuery { after, ..query.clone() };
-        let page = world.delivery.list_dead_letters(account, query).await.unwrap();
+        let page = world.queries().list_dead_letters(account, query).await.unwrap();
         sizes.push(page.letters.len());
         offsets.extend(page.letters.iter().map(|letter| letter.offset.0));
         after = page.next;

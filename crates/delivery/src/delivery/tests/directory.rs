@@ -85,7 +85,7 @@ async fn deliveries_end_where_a_partition_leaves_and_begin_where_it_comes() {
     world.led(home.id(), false).await;
     world.publish("order", &KEYS, 20..40).await;
     let elsewhere = RouteError::NotLocal { partition: home.id(), leader: BrokerId(2) };
-    assert_eq!(world.delivery.stats(orders.account, orders.id).map(drop), Err(elsewhere.clone()));
+    assert_eq!(world.queries().stats(orders.account, orders.id).map(drop), Err(elsewhere.clone()));
     let unconfirmed = world.delivery.reconciled(orders.account, orders.id).await.unwrap_err();
     assert!(matches!(&unconfirmed, ReconcileError::NotLocal(error) if *error == elsewhere), "{unconfirmed}");
     assert_eq!(
@@ -103,7 +103,7 @@ async fn deliveries_end_where_a_partition_leaves_and_begin_where_it_comes() {
     world.locate(home.id(), None);
     world.led(home.id(), false).await;
     let gone = RouteError::NotFound { partition: home.id() };
-    assert_eq!(world.delivery.stats(orders.account, orders.id).map(drop), Err(gone));
+    assert_eq!(world.queries().stats(orders.account, orders.id).map(drop), Err(gone));
     world.locate(home.id(), Some(Location::Local(home.clone())));
     world.led(home.id(), true).await;
     world.delivery.reconciled(orders.account, orders.id).await.unwrap();
@@ -178,7 +178,7 @@ async fn dead_letters_go_to_a_remote_leader_and_the_event_is_held_while_there_is
     timeout(DEADLINE, refused_twice).await.expect("a refused dead letter is written again");
     let held = world.stats_when(&orders, |stats| stats.delivered == 2).await;
     assert_eq!((held.pending, held.dead_lettered, held.expired), (2, 0, 0));
-    let listed = world.delivery.list_dead_letters(orders.account, DeadLetterQuery::default()).await;
+    let listed = world.queries().list_dead_letters(orders.account, DeadLetterQuery::default()).await;
     assert!(matches!(listed, Err(DeadLetterError::Route(RouteError::NotLocal { .. }))), "{listed:?}");
 
     peer.refuses.store(false, Ordering::SeqCst);

@@ -1,10 +1,9 @@
 //! Redrives and purges of dead letters.
 
-use fanfare_model::RedriveId;
-use fanfare_partition::{Redrive, RedriveKind, RedriveState};
+use fanfare_partition::{RedriveKind, RedriveState};
 
 use super::{dead_letters::dead_letters, *};
-use crate::{DeadLetterFilter, NewRedrive};
+use crate::DeadLetterFilter;
 
 const POISON: [&str; 2] = ["x", "y"];
 
@@ -44,7 +43,7 @@ impl World {
         let waited = async {
             loop {
                 ticks.tick().await;
-                let redrives = self.delivery.redrives(of.account).await.unwrap();
+                let redrives = self.queries().redrives(of.account).await.unwrap();
                 let id = RedriveId::from_bytes([number; 16]);
                 let found = redrives.into_iter().find(|redrive| redrive.start.id == id).unwrap();
                 if enough(&found) {
@@ -87,7 +86,7 @@ async fn redriven_letters_are_delivered_in_order_per_key_and_leave_the_list() {
     world.redrive(&orders, 2, RedriveKind::Deliver, DeadLetterFilter::default()).await;
     assert_eq!(world.done(&orders, 2).await.withdrawn, 10);
     assert_eq!(dead_letters(&world, &orders).await, []);
-    let withdrawals = world.delivery.withdrawals(orders.account, orders.id);
+    let withdrawals = world.queries().withdrawals(orders.account, orders.id);
     assert_eq!((world.stats(&orders).dead_lettered, withdrawals.redriven, withdrawals.purged), (20, 20, 0));
     check_order(&poison(&world.sink("orders").delivered()));
 }
@@ -105,7 +104,7 @@ async fn purge_of_chosen_letters_removes_these_and_no_other() {
     let left = dead_letters(&world, &orders).await;
     let expected = [0, 2, 3, 5].map(|index| letters[index].clone());
     assert_eq!(left, expected);
-    assert_eq!(world.delivery.dead_letter(orders.account, &letters[1].id).await.unwrap(), None);
+    assert_eq!(world.queries().dead_letter(orders.account, &letters[1].id).await.unwrap(), None);
     let reasons = [fanfare_partition::Reason::Retention].into();
     world
         .redrive(&orders, 2, RedriveKind::Purge, DeadLetterFilter { reasons, ..DeadLetterFilter::default() })
@@ -117,7 +116,7 @@ async fn purge_of_chosen_letters_removes_these_and_no_other() {
     world.redrive(&orders, 3, RedriveKind::Purge, DeadLetterFilter::default()).await;
     assert_eq!(world.done(&orders, 3).await.withdrawn, 4);
     assert_eq!(dead_letters(&world, &orders).await, []);
-    let withdrawals = world.delivery.withdrawals(orders.account, orders.id);
+    let withdrawals = world.queries().withdrawals(orders.account, orders.id);
     assert_eq!((withdrawals.redriven, withdrawals.purged), (0, 6));
     assert_eq!(world.stats_when(&orders, |stats| stats.pending == 0).await.dead_lettered, 6);
     assert_eq!(poison(&world.sink("orders").delivered()).len(), 0);

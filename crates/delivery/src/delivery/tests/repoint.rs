@@ -49,7 +49,7 @@ async fn a_parked_key_takes_no_later_event_to_the_old_sink() {
     world.publish("order", &KEYS, 50..100).await;
     world.stats_when(&orders, |stats| stats.matched == 100).await;
     check_got(&world, "new", 0..0);
-    let draining = || world.delivery.draining_sink(orders.account, orders.id);
+    let draining = || world.queries().draining_sink(orders.account, orders.id);
     assert_eq!(draining(), Some(orders.sink));
     world.sink("old").heal_key(KeyHash::of("a"));
     world.settled(&orders, 100).await;

@@ -203,14 +203,14 @@ async fn account_of_a_deleted_subscription_is_read_for_seven_days_and_through_a_
     assert_eq!((stats.state, stats.matched, stats.pending), (State::Deleted, 80, 0));
     assert_eq!((stats.delivered, stats.cancelled, stats.cancelled_by_deletion()), (50, 30, 30));
     assert!(stats.times.deleted.is_some());
-    assert_eq!(world.delivery.deleted(orders.account), [orders.id].into());
+    assert_eq!(world.queries().deleted_subscriptions(orders.account), [orders.id].into());
     let foreign = AccountId::from_bytes([7; 16]);
-    assert!(world.delivery.stats(foreign, orders.id).unwrap().is_none());
+    assert!(world.queries().stats(foreign, orders.id).unwrap().is_none());
 
     world.machine.clock.advance_ms(6 * DAY_MS);
     let world = world.restart().await;
     assert_eq!(world.stats(&orders).cancelled, 30);
     world.machine.clock.advance_ms(2 * DAY_MS);
     let world = world.restart().await;
-    assert!(world.delivery.stats(orders.account, orders.id).unwrap().is_none());
+    assert!(world.queries().stats(orders.account, orders.id).unwrap().is_none());
 }

@@ -27,7 +27,8 @@ async fn events_past_retention_become_dead_letters_before_the_log_is_trimmed() {
     let stats = world.settled(&orders, 400).await;
     assert_eq!(stats.delivered + stats.dead_lettered, 400);
     assert_eq!(stats.reasons, BTreeMap::from([("retention", stats.dead_lettered)]));
-    let letters = world.delivery.list_dead_letters(orders.account, DeadLetterQuery::default()).await.unwrap();
+    let letters =
+        world.queries().list_dead_letters(orders.account, DeadLetterQuery::default()).await.unwrap();
     assert_eq!(letters.letters.len() as u64, stats.dead_lettered);
     check_order(&world.sink("orders").delivered());
     assert_eq!(world.stats(&orders).times.oldest_pending, None);
@@ -51,7 +52,7 @@ async fn dead_letters_follow_the_retention_of_their_own_stream() {
         loop {
             ticks.tick().await;
             let page =
-                world.delivery.list_dead_letters(orders.account, DeadLetterQuery::default()).await.unwrap();
+                world.queries().list_dead_letters(orders.account, DeadLetterQuery::default()).await.unwrap();
             if page.letters.len() < 100 {
                 return;
             }

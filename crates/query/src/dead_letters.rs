@@ -1,18 +1,20 @@
-//! Lists of dead letters in pages. A page looks through a limited part of the stream, so that a rare letter among many
-//! costs several short pages, and no call costs more than another.
+//! Queries about dead letters and redrives.
+//!
+//! Each page of a list scans a bounded part of the stream. A filter that matches few dead letters therefore returns
+//! several short pages instead of one expensive page.
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use fanfare_model::{AccountId, Offset, Stream, SubscriptionId};
-use fanfare_partition::{AccountFilter, Partition, ReadError, StoredEvent};
+use fanfare_cluster::RouteError;
+use fanfare_delivery::{DeadLetter, DeadLetterError, DeadLetterFilter};
+use fanfare_model::{AccountId, EventIdHash, Offset, Stream, SubscriptionId};
+use fanfare_partition::{AccountFilter, Partition, ReadError, Redrive, StoredEvent, Withdrawals};
 
-use super::{
-    DeadLetter, DeadLetterStream,
-    stream::{DeadLetterError, LIST_BYTES, decode},
-};
-use crate::DeadLetterFilter;
+use super::queries::Queries;
 
+/// Size of one log read.
+const READ_BYTES: u64 = 256 << 10;
 const PAGE_MAX: usize = 1_000;
 /// Limit of events and details on a page; one dead letter may exceed the limit alone.
 const PAGE_BYTES_MAX: usize = 1 << 20;
@@ -67,12 +69,52 @@ struct PageBuilder {
     reads: u32,
 }
 
-impl DeadLetterStream {
+impl Queries<'_> {
+    /// Returns the dead letter with this id, or `None` if it does not exist or was redriven or purged.
+    ///
+    /// # Errors
+    /// Fails if a partition is not on this node or cannot be read, or if the dead letter cannot be decoded.
+    pub async fn dead_letter(
+        &self,
+        account: AccountId,
+        id: &str,
+    ) -> Result<Option<DeadLetter>, DeadLetterError> {
+        let Some(id) = u128::from_str_radix(id, 16).ok().filter(|_| id.len() == 32) else { return Ok(None) };
+        for partition in self.directory.partitions_of(Stream::DeadLetters) {
+            let partition = self.directory.recovered(partition).await?;
+            if let Some(event) = partition.find(account, EventIdHash(id)).await?
+                && !partition.is_withdrawn(event.offset)
+            {
+                let mut letter = DeadLetter::from_stored(&partition, &event)?;
+                letter.event = Bytes::copy_from_slice(&letter.event);
+                return Ok(Some(letter));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the account's running and recently finished redrives, ordered by id.
+    ///
+    /// # Errors
+    /// Fails if the account's dead-letter partition is not on this node.
+    pub async fn redrives(&self, account: AccountId) -> Result<Vec<Redrive>, RouteError> {
+        let partition = self.delivery.dead_letters().partition_of(account);
+        Ok(self.directory.recovered(partition).await?.list_redrives(account))
+    }
+
+    /// Returns how many of a subscription's dead letters were redriven or purged. They still count as dead-lettered in its
+    /// statistics.
+    #[must_use]
+    pub fn withdrawals(&self, account: AccountId, subscription: SubscriptionId) -> Withdrawals {
+        let partition = self.directory.local(self.delivery.dead_letters().partition_of(account));
+        partition.map(|partition| partition.withdrawals(subscription)).unwrap_or_default()
+    }
+
     /// One page of the account's dead letters. A page ends before a dead letter that cannot be decoded.
     ///
     /// # Errors
     /// If a partition is not on this node or cannot be read, or the first dead letter of the page cannot be decoded.
-    pub(crate) async fn list(
+    pub async fn list_dead_letters(
         &self,
         account: AccountId,
         query: DeadLetterQuery,
@@ -131,7 +173,7 @@ impl PageBuilder {
             if !self.may_read() {
                 return Ok(Some(offset));
             }
-            let chunk = partition.read(offset, AccountFilter::One(account), LIST_BYTES).await?;
+            let chunk = partition.read(offset, AccountFilter::One(account), READ_BYTES).await?;
             for event in chunk.batches.iter().flat_map(|batch| batch.events()) {
                 if self.take(partition, &event)?.is_break() {
                     return Ok(Some(event.offset));
@@ -162,7 +204,7 @@ impl PageBuilder {
                 return Ok(Some(end));
             }
             let start = Offset(end.0.saturating_sub(width)).max(positions.log_start);
-            let chunk = partition.read(start, AccountFilter::One(account), LIST_BYTES).await?;
+            let chunk = partition.read(start, AccountFilter::One(account), READ_BYTES).await?;
             if chunk.next < end && end.since(start) > 1 {
                 width = end.since(start) / 2;
                 continue;
@@ -188,7 +230,7 @@ impl PageBuilder {
 
     /// Takes the letter if it is chosen and listed. Breaks if the letter is the first of the next page.
     fn take(&mut self, partition: &Partition, event: &StoredEvent) -> Result<ControlFlow<()>, ReadError> {
-        let mut letter = match decode(partition, event) {
+        let mut letter = match DeadLetter::from_stored(partition, event) {
             Ok(letter) => letter,
             Err(_) if !self.letters.is_empty() => return Ok(ControlFlow::Break(())),
             Err(error) => return Err(error),

@@ -1,13 +1,10 @@
 //! The outcome of one event for one subscription, from the replicated cursor: also of a delivery whose attempt was not kept.
 
-use fanfare_model::{Event, EventIdHash, Subscription};
+use fanfare_delivery::{DeadLetterError, DeadLetterKey, Filter};
+use fanfare_model::{Event, EventIdHash, PartitionId, Subscription};
 use fanfare_partition::{CursorRecord, Outcome, StoredEvent};
 
-use crate::{
-    DeadLetterError, Delivery,
-    dead_letters::DeadLetterKey,
-    filter::{Filter, FilterRecord},
-};
+use super::queries::Queries;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventStatus {
@@ -20,7 +17,7 @@ pub enum EventStatus {
     DeadLettered,
 }
 
-impl Delivery {
+impl Queries<'_> {
     /// Returns the delivery status of an event published by the subscription's account, or by a subaccount whose events the
     /// subscription receives.
     ///
@@ -32,7 +29,7 @@ impl Delivery {
         id: EventIdHash,
     ) -> Result<EventStatus, DeadLetterError> {
         let Subscription { id: subscription, account, includes_subaccounts, .. } = *subscription;
-        let view = self.context.catalog.view();
+        let view = self.catalog.view();
         let others = view
             .accounts
             .values()
@@ -40,7 +37,7 @@ impl Delivery {
         let publishers = view.account(account).into_iter().chain(others).map(|view| &view.account);
         let places = publishers.flat_map(|one| one.shard.partitions.iter().map(|index| (one.id, *index)));
         for (publisher, index) in Vec::from_iter(places) {
-            let partition = self.partition(index).await?;
+            let partition = self.directory.recovered(PartitionId::events(index)).await?;
             let Some(event) = partition.find(publisher, id).await? else { continue };
             // In this order: an event below an older frontier that a newer cursor lacks is settled.
             let frontier = partition.positions().borrow().frontier;
@@ -48,13 +45,10 @@ impl Delivery {
             let Some((counters, cursor)) = partition.progress(subscription) else { break };
             let filter =
                 attachment.filters.iter().rfind(|filter| filter.from.max(attachment.from) <= event.offset);
-            let Some(filter) = filter.and_then(|filter| FilterRecord::decode(&filter.filter).ok()) else {
+            let Some(filter) = filter.and_then(|filter| Filter::decode(&filter.filter)) else {
                 break;
             };
-            if Filter::without_pins(&filter)
-                .match_type(Event::type_of(&event.bytes).unwrap_or_default())
-                .is_none()
-            {
+            if !filter.matches(Event::type_of(&event.bytes).unwrap_or_default()) {
                 return Ok(EventStatus::NotMatched);
             }
             if event.offset >= attachment.matched_to.unwrap_or(frontier)
@@ -68,7 +62,7 @@ impl Delivery {
                 partition: index,
                 offset: event.offset,
             };
-            if self.context.dead_letters.reason_of(account, &key).await?.is_some() {
+            if self.delivery.dead_letters().reason_of(account, &key).await?.is_some() {
                 return Ok(EventStatus::DeadLettered);
             }
             if !counters.settled.iter().any(|(outcome, _)| matches!(outcome, Outcome::Expired(_))) {
