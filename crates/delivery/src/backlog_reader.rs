@@ -11,8 +11,8 @@ use crate::{
     key_sweep::{KeySweep, SweepRead},
     memory_budget::ReadMemory,
     subscription::{
-        buffered_event::{BufferedEvent, SchemaCheck},
-        event::{EventSummary, KeyScan, Reloaded, ReloadedEvent, ScannedKey, UnloadedEvent},
+        buffered_event::{BufferedEvent, EventSummary, SchemaCheck},
+        event::{KeyScan, Reloaded, ReloadedEvent, ScannedKey, UnloadedEvent},
     },
 };
 

@@ -15,8 +15,8 @@ use crate::{
     memory_budget::AccountMemory,
     subscription::{
         Subscription,
-        buffered_event::{BufferedEvent, SchemaCheck, detached},
-        event::{EventSummary, SubscriptionEvent},
+        buffered_event::{BufferedEvent, EventSummary, SchemaCheck, detached},
+        event::SubscriptionEvent,
     },
 };
 

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use fanfare_model::{KeyHash, Offset, Timestamp};
 use fanfare_partition::Reason;
 
-use super::event::EventSummary;
 use crate::filter::SchemaPin;
 
 /// Below this size a copy costs less than it may save.
@@ -40,6 +39,13 @@ impl BufferedEvent {
             }
         }
     }
+}
+
+/// The part of an event that is kept without its bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct EventSummary {
+    pub(crate) key: KeyHash,
+    pub(crate) append_time: Timestamp,
 }
 
 /// State of the check against the schema version that the subscription pins.

@@ -4,7 +4,7 @@ use fanfare_model::{KeyHash, Offset, Timestamp};
 use fanfare_partition::Reason;
 use fanfare_sinks::{Abilities, Outcome};
 
-use super::buffered_event::{AttemptItem, BufferedEvent, DeadLetterRequest, SchemaCheck};
+use super::buffered_event::{AttemptItem, BufferedEvent, DeadLetterRequest, EventSummary, SchemaCheck};
 use crate::{RetryPolicy, judgement::CircuitBreaker};
 
 /// Something that happened.
@@ -128,13 +128,6 @@ impl DeadLetterFailure {
             Self::Unavailable => None,
         }
     }
-}
-
-/// The part of an event that is kept without its bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct EventSummary {
-    pub(crate) key: KeyHash,
-    pub(crate) append_time: Timestamp,
 }
 
 /// An unsettled event of the window whose bytes are not in memory.

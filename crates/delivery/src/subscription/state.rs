@@ -20,12 +20,11 @@ use fanfare_partition::{Attachment, Counters, CursorRecord, Outcome, Reason, Sin
 
 use super::{
     InputValues,
-    buffered_event::{AttemptItem, BufferedEvent, SchemaCheck},
+    buffered_event::{AttemptItem, BufferedEvent, EventSummary, SchemaCheck},
     counters::ProgressCounters,
     dead_letter_queue::DeadLetterQueue,
     event::{
-        Actions, CheckedEvent, EventSummary, Inputs, ReadAction, Reloaded, ReloadedEvent, ScannedKey,
-        SubscriptionEvent,
+        Actions, CheckedEvent, Inputs, ReadAction, Reloaded, ReloadedEvent, ScannedKey, SubscriptionEvent,
     },
     key_queue::KeyQueues,
     log_position::LogPosition,
