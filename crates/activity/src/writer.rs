@@ -17,6 +17,7 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_millis(500);
+const RETENTION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Longest wait for an append; outlasts an election.
 const APPEND_WAIT: Duration = Duration::from_secs(3);
 /// Size at which a batch takes no further record.
@@ -35,8 +36,14 @@ pub struct ActivityWriter {
 }
 
 impl ActivityWriter {
-    /// Writes until `stop`, and once more then.
+    /// Writes records and enforces the retention of their streams until `stop` is cancelled, then writes the remaining records.
     pub async fn run(self, stop: CancellationToken) {
+        let retention = [AttemptRecord::STREAM, ErrorRecord::STREAM, AuditRecord::STREAM]
+            .map(|stream| self.directory.clone().enforce_retention(stream, RETENTION_CHECK_INTERVAL));
+        tokio::join!(self.write(&stop), stop.run_until_cancelled(join_all(retention)));
+    }
+
+    async fn write(&self, stop: &CancellationToken) {
         let (mut written_at, mut quiet_until) = (Instant::now(), Instant::now());
         let mut unwritten = Vec::new();
         loop {

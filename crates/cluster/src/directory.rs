@@ -7,7 +7,7 @@ use fanfare_partition::{AppendError, Appended, Partition, RecordBatch, Role};
 use futures_util::future::join_all;
 use tokio::{
     sync::watch,
-    time::{sleep, timeout},
+    time::{MissedTickBehavior, interval, sleep, timeout},
 };
 
 use crate::forward::{AppendForwarder, NoForwarder, RemoteAppend};
@@ -159,6 +159,27 @@ impl Directory {
                 self.forwarder.append(RemoteAppend { partition, leader, address, batch }).await
             }
             None => Err(RouteError::NotFound { partition }.into()),
+        }
+    }
+
+    /// Trims the partitions of `stream` that this node leads to their retention limits, once per `check_interval`. Runs until
+    /// the future is dropped.
+    ///
+    /// Do not use this for [`Stream::Events`]: subscriptions must settle events before they can be trimmed.
+    pub async fn enforce_retention(self, stream: Stream, check_interval: Duration) {
+        let mut checks = interval(check_interval);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            checks.tick().await;
+            for id in self.partitions_of(stream) {
+                let Ok(partition) = self.local(id) else { continue };
+                let role = *partition.role().borrow();
+                if let (Role::Leader { term }, Some(target)) = (role, partition.decide_trim(None))
+                    && let Err(error) = partition.trim(term, target).await
+                {
+                    tracing::warn!(partition = %id, %error, "failed to trim the log; retrying at the next retention check");
+                }
+            }
         }
     }
 

@@ -122,6 +122,10 @@ impl Delivery {
         let now = locations.borrow_and_update().clone();
         partitions.follow(&now);
         tasks.spawn(partitions.run(locations));
+        let check_interval = Duration::from_millis(intervals.retention_check_ms);
+        let retention = directory.clone().enforce_retention(Stream::DeadLetters, check_interval);
+        let retention = context.draining.clone().run_until_cancelled_owned(retention);
+        tasks.spawn(cancel.clone().run_until_cancelled_owned(retention));
         Self { context, directory, slots, tasks, cancel }
     }
 

@@ -1,17 +1,17 @@
 //! The partitions of this node: one task for each, started and stopped as the directory says.
 //!
-//! A partition of `events` has a slot, is led whenever this node leads it, and grants the leases of sinks. No subscription settles
-//! the events of any other stream, so such a partition is only trimmed by its own retention, and its redrives are worked on.
+//! The task of an `events` partition delivers its events and grants sink leases whenever this node is the leader. The task of a
+//! `dead-letters` partition runs its redrives. Partitions of other streams have no task.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use fanfare_cluster::{Location, Locations};
 use fanfare_model::{PartitionId, Stream};
-use fanfare_partition::{Partition, Role};
+use fanfare_partition::Partition;
 use tokio::{
     sync::watch,
     task::JoinHandle,
-    time::{Instant, MissedTickBehavior, interval, sleep},
+    time::{Instant, sleep},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -82,7 +82,9 @@ impl PartitionTasks {
             }
             is_here || !running.task.is_finished()
         });
-        for (id, partition) in locations.iter().filter_map(|(id, location)| Some((id, location.local()?))) {
+        let delivered =
+            locations.iter().filter(|(id, _)| matches!(id.stream, Stream::Events | Stream::DeadLetters));
+        for (id, partition) in delivered.filter_map(|(id, location)| Some((id, location.local()?))) {
             let earlier = match self.running.remove(id) {
                 Some(running) if !running.stop.is_cancelled() => {
                     self.running.insert(*id, running);
@@ -126,10 +128,7 @@ impl PartitionTasks {
                         until.run_until_cancelled(leases)
                     );
                 }
-                None => {
-                    let redrives = redrive::run(context.clone(), here.clone(), until.clone());
-                    tokio::join!(keep_trimmed(context, here, until), redrives);
-                }
+                None => redrive::run(context, here, until).await,
             }
         });
         (PartitionTask { partition: partition.clone(), stop, task }, slot)
@@ -172,32 +171,6 @@ async fn lead(context: Arc<DeliveryContext>, slot: Arc<PartitionSlot>, cancel: C
                     () = sleep(pause) => {}
                 }
             }
-        }
-    }
-}
-
-/// Trims the partition by its own retention.
-async fn keep_trimmed(context: Arc<DeliveryContext>, partition: Partition, cancel: CancellationToken) {
-    let mut checks = interval(Duration::from_millis(context.intervals.retention_check_ms));
-    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            biased;
-            () = cancel.cancelled() => return,
-            () = context.draining.cancelled() => return,
-            _ = checks.tick() => {}
-        }
-        let role = *partition.role().borrow();
-        let (Role::Leader { term }, Some(target)) = (role, partition.decide_trim(None)) else { continue };
-        // It waits while no quorum answers; a shutdown does not.
-        let trimmed = tokio::select! {
-            biased;
-            () = cancel.cancelled() => return,
-            () = context.draining.cancelled() => return,
-            trimmed = partition.trim(term, target) => trimmed,
-        };
-        if let Err(error) = trimmed {
-            tracing::warn!(partition = %partition.id(), %error, "failed to trim the log; the next check tries again");
         }
     }
 }
