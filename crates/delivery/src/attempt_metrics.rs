@@ -19,7 +19,7 @@ pub struct AttemptMetrics {
     sink_down: AtomicU64,
     /// Time of each request.
     pub requests: Histogram,
-    /// Time from the append of an event to its delivery.
+    /// Time from the append of an event to its delivery. Redriven events are not included.
     pub latencies: Histogram,
 }
 
@@ -37,19 +37,22 @@ impl AttemptMetrics {
         .map(|(name, count)| (name, count.load(Ordering::Relaxed)))
     }
 
-    /// Takes in the outcomes of one request, each with the append time of its event. `now` is the partition's.
+    /// Records the outcomes of one request. A delivered event that comes with an append time is added to the latency histogram.
+    /// `now` is the current time on the partition's clock.
     pub(crate) fn record<'a>(
         &self,
         took: Duration,
         now: Timestamp,
-        outcomes: impl Iterator<Item = (Timestamp, &'a Outcome)>,
+        outcomes: impl Iterator<Item = (Option<Timestamp>, &'a Outcome)>,
     ) {
         let mut was_sent = false;
         for (append_time, outcome) in outcomes {
             let count = match outcome {
                 Outcome::Withheld => continue,
                 Outcome::Delivered { .. } => {
-                    self.latencies.record(Duration::from_millis(now.millis_since(append_time)));
+                    if let Some(append_time) = append_time {
+                        self.latencies.record(Duration::from_millis(now.millis_since(append_time)));
+                    }
                     &self.delivered
                 }
                 Outcome::Retry { .. } => &self.retried,

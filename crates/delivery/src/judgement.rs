@@ -84,8 +84,31 @@ pub(crate) struct History {
     pub(crate) has_other_keys: bool,
 }
 
+/// Classifies an outcome, records it in the sink's circuit breaker, and opens the breaker if the sink is down.
+///
+/// The caller applies [`Verdict::Throttle`], because that must happen once per request, after all of its outcomes.
+pub(crate) fn judge_and_record(
+    history: &History,
+    outcome: &Outcome,
+    retry: &RetryPolicy,
+    random: u64,
+    breaker: &mut CircuitBreaker,
+) -> Verdict {
+    let (verdict, now_ms) = (judge(history, outcome, retry), history.now_ms);
+    breaker.record(&verdict, history.source, now_ms);
+    let pause = |after| Pause { now_ms, retry, after, random };
+    match verdict {
+        Verdict::HoldRejected { outage: true } => pause(None).trip(breaker),
+        Verdict::SinkDown { after, told } if told || history.is_down => pause(after).trip(breaker),
+        // The outage is inferred from several failures and another key may still succeed, so probe immediately.
+        Verdict::SinkDown { .. } => breaker.trip(now_ms, |_| 0),
+        _ => {}
+    }
+    verdict
+}
+
 /// Judges one outcome.
-pub(crate) fn judge(history: &History, outcome: &Outcome, policy: &RetryPolicy) -> Verdict {
+fn judge(history: &History, outcome: &Outcome, policy: &RetryPolicy) -> Verdict {
     match outcome {
         Outcome::Delivered { .. } => Verdict::Deliver,
         Outcome::Withheld => Verdict::Withhold,

@@ -22,6 +22,7 @@ mod key_sweep;
 mod memory_budget;
 mod subscription;
 
+mod attempt;
 mod backoff;
 mod catch_up_limiter;
 mod judgement;

@@ -10,9 +10,7 @@ mod work;
 
 use std::{future::Future, pin::Pin, sync::Arc};
 
-use fanfare_activity::SinkRequest;
 use fanfare_partition::{AppendError, LeaderLease, ReadError};
-use fanfare_sinks::{Failure, Outcome};
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::{
     sync::watch,
@@ -27,9 +25,10 @@ use self::{
 };
 use super::LeaderContext;
 use crate::{
+    attempt::{Attempt, Origin},
     catch_up_limiter::ProgressFloor,
     filter::FilterHistory,
-    judgement::{AttemptTicket, profile},
+    judgement::AttemptTicket,
     sink_permit::SinkPermit,
     sink_pool::OpenSink,
     subscription::{
@@ -348,43 +347,26 @@ impl Worker {
         let is_lagging = self.subscription.lock().machine.is_lagging();
         let catch_up_permit = is_lagging.then(|| self.context.delivery.limits.catch_up.acquire());
         let context = self.context.clone();
-        let deliveries: Vec<_> =
+        let events =
             items.iter().map(|item| work::delivery(&item.event, context.partition.id().index)).collect();
-        let sink = open.sink.clone().expect("a permit is taken only of a sink that could be opened");
-        let atomic = sink.abilities().atomic_batch;
+        let atomic = open.sink.as_ref().is_ok_and(|sink| sink.abilities().atomic_batch);
         let (lease, subscription) = (self.lease.lease.clone(), self.subscription.clone());
-        let size_bytes = deliveries.iter().map(|delivery| delivery.bytes.len()).sum();
-        let memory = self.memory.account.clone();
         self.attempts_running += 1;
         self.running.push(Box::pin(async move {
-            let request = memory.request(size_bytes).await;
-            // Past the lease, another leader may be attempting the same events. A pause, a delete and a change of the sink
-            // are acknowledged as soon as the subscription knows of them.
-            let may_send =
-                || lease.as_ref().is_some_and(LeaderLease::is_valid) && subscription.sends_to(&open);
-            let begun = Instant::now();
-            let outcomes = match profile::overdue(open.profile, &deliveries, || context.partition.now()) {
-                Some(outcomes) => outcomes,
-                None => sink.attempt(deliveries.clone(), &may_send).await,
+            let attempt = Attempt {
+                context: &context.delivery,
+                partition: &context.partition,
+                lease: lease.as_ref(),
+                route: subscription.route(&open),
+                sink: &open,
+                permit,
+                events,
+                origin: Origin::Live,
             };
-            let mut outcomes: Vec<_> =
-                outcomes.into_iter().map(|one| profile::classified(open.profile, one)).collect();
-            let append_times = items.iter().map(|item| item.event.append_time);
-            let (route, time, duration) =
-                (subscription.route(&open), context.partition.now(), begun.elapsed());
-            open.attempts.record(duration, time, append_times.zip(&outcomes));
-            context.delivery.sinks.recorder.attempted(&SinkRequest {
-                route,
-                time,
-                duration,
-                events: &deliveries,
-                outcomes: &outcomes,
-            });
-            drop((deliveries, request, permit, catch_up_permit));
-            outcomes.resize_with(items.len(), || Outcome::Retry {
-                after: None,
-                why: Failure::new("sink", "the sink gave no outcome"),
-            });
+            // A pause, a deletion or a sink change is acknowledged as soon as it reaches the subscription, so no request may
+            // start after that.
+            let outcomes = attempt.send(|| subscription.sends_to(&open)).await;
+            drop(catch_up_permit);
             let results = items.into_iter().zip(outcomes);
             let results = results.map(|(item, outcome)| AttemptResult { item, outcome }).collect();
             Completion::Attempt { results, atomic, ticket }

@@ -1,12 +1,12 @@
-//! Attempts for one letter: by the permits and the circuit breaker of its subscription's sink, until the letter is taken or
-//! stays.
+//! Sends one dead letter to its subscription's sink, with retries.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
-use fanfare_activity::{DeliveryRoute, SinkRequest};
+use fanfare_activity::DeliveryRoute;
+use fanfare_catalog::AccountView;
 use fanfare_model::{Event, Subscription};
-use fanfare_partition::{LeaderLease, Redrive};
-use fanfare_sinks::{Delivery, Failure, Outcome};
+use fanfare_partition::{LeaderLease, Partition, StartRedrive};
+use fanfare_sinks::{Abilities, Delivery, Outcome};
 use tokio::{
     sync::Mutex,
     time::{Instant, sleep, sleep_until},
@@ -14,259 +14,214 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    backoff::retry_delay_ms,
+    attempt::{Attempt, Origin, OutageChange, size_violation},
     context::DeliveryContext,
     dead_letters::StoredLetter,
     filter::{Filter, FilterRecord},
-    judgement::{Allowed, AttemptTicket, History, KeySource, Pause, Verdict, judge},
+    judgement::{Allowed, AttemptTicket, History, KeySource, Pause, Verdict, judge_and_record},
+    sink_permit::SinkPermit,
     sink_pool::OpenSink,
 };
 
-/// Attempts for a letter that fails alone while others are delivered, without `delivery.attempts_max`.
-const ATTEMPTS_MAX: u32 = 10;
-/// Pause while nothing can be attempted and nobody tells when that ends.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Attempt limit for a dead letter that keeps failing while other events are delivered, if `attempts_max` is not set.
+const DEFAULT_ATTEMPTS_MAX: u32 = 10;
+/// How often to check again while nothing can be sent.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Fate of a letter.
+/// The result of redriving one dead letter.
 pub(super) enum LetterFate {
     Delivered,
-    /// The reason, for people.
+    /// The dead letter stays in the list, for the given reason.
     Stays(String),
-    /// The redrive was stopped before.
+    /// The redrive was stopped first.
     Unsettled,
 }
 
-/// The sender of one redrive's letters.
+/// Sends the dead letters of one redrive.
 pub(super) struct LetterSender<'a> {
     pub(super) context: &'a DeliveryContext,
-    pub(super) redrive: &'a Redrive,
+    pub(super) redrive: &'a StartRedrive,
+    /// The dead-letter partition.
+    pub(super) partition: &'a Partition,
     pub(super) lease: Option<LeaderLease>,
     pub(super) stop: &'a CancellationToken,
-    /// Held while a permit is waited for: the redrive has one place in the sink's queue, as a subscription has.
-    pub(super) asking: Mutex<()>,
+    /// Held while waiting for a permit, so that a redrive has one place in the sink's queue, like a subscription.
+    pub(super) permit_queue: Mutex<()>,
 }
 
-/// Earlier attempts for one letter.
+/// The subscription and its sink, as currently configured.
+struct Target {
+    account: Arc<AccountView>,
+    subscription: Arc<Subscription>,
+    sink: Arc<OpenSink>,
+    abilities: Abilities,
+}
+
+/// The failed attempts of one dead letter.
 #[derive(Default)]
-struct EarlierFailures {
-    /// Those that count.
+struct Failures {
     attempts: u32,
+    /// The sink's delivery count at the last failure.
     at_deliveries: Option<u64>,
 }
 
 impl LetterSender<'_> {
     pub(super) async fn send(&self, stored: &StoredLetter) -> LetterFate {
-        let mut failures = EarlierFailures::default();
+        let mut failures = Failures::default();
         while !self.stop.is_cancelled() {
-            let Some(delivery) = self.delivery(stored) else {
-                self.pause(PAUSE).await;
+            let Some(target) = self.target() else {
+                self.stop.run_until_cancelled(sleep(POLL_INTERVAL)).await;
                 continue;
             };
-            let (open, delivery) = match delivery {
-                Ok(Sendable { open, delivery }) => (open, delivery),
+            let event = match self.prepare(stored, &target) {
+                Ok(event) => event,
                 Err(why) => return LetterFate::Stays(why),
             };
-            let Some(attempted) = self.attempt(&open, delivery).await else { continue };
-            match self.settle(stored, &open, attempted, &mut failures).await {
-                LetterFate::Unsettled => {}
-                fate => return fate,
-            }
+            let sink = &target.sink;
+            let Some(Some((permit, ticket))) = self.stop.run_until_cancelled(self.admit(sink)).await else {
+                continue;
+            };
+            let StartRedrive { account, subscription, .. } = *self.redrive;
+            let attempt = Attempt {
+                context: self.context,
+                partition: self.partition,
+                lease: self.lease.as_ref(),
+                route: DeliveryRoute { account, subscription, sink: sink.id },
+                sink,
+                permit,
+                events: vec![event],
+                origin: Origin::Resend,
+            };
+            let outcomes = attempt.send(|| self.sends_to(sink)).await;
+            let next = self.record(stored, sink, &outcomes[0], &mut failures);
+            // Release the ticket only after recording the outcome. Otherwise a failed probe would be repeated immediately.
+            drop(ticket);
+            match next {
+                ControlFlow::Break(fate) => return fate,
+                ControlFlow::Continue(delay) => self.stop.run_until_cancelled(sleep(delay)).await,
+            };
         }
         LetterFate::Unsettled
     }
 
-    /// The letter's delivery to the sink of its subscription as configured now. None while nothing is to be sent; the error
-    /// is why the letter must not be sent.
-    fn delivery(&self, stored: &StoredLetter) -> Option<Result<Sendable, String>> {
-        let view = self.context.catalog.view();
-        let account = view.account(self.redrive.start.account)?;
-        let subscription: &Arc<Subscription> = account.subscriptions.get(&self.redrive.start.subscription)?;
-        let paused = subscription.paused || self.context.options.paused;
-        if paused || self.context.draining.is_cancelled() {
+    /// Returns where to send dead letters, or `None` while nothing may be sent.
+    fn target(&self) -> Option<Target> {
+        let account = self.context.catalog.view().account(self.redrive.account)?.clone();
+        let subscription = account.subscriptions.get(&self.redrive.subscription)?.clone();
+        let is_paused = subscription.paused || self.context.options.paused;
+        if is_paused || self.context.draining.is_cancelled() || self.stop.is_cancelled() {
             return None;
         }
-        let open = self.context.sinks.get(account.sinks.get(&subscription.sink)?);
-        let abilities = open.sink.as_ref().ok()?.abilities();
-        let letter = &stored.letter;
-        if letter.event.len() > abilities.event_bytes_max {
-            let (size, size_max) = (letter.event.len(), abilities.event_bytes_max);
-            return Some(Err(format!("the event has {size} bytes, the sink takes {size_max}")));
+        let sink = self.context.sinks.get(account.sinks.get(&subscription.sink)?);
+        let abilities = sink.sink.as_ref().ok()?.abilities();
+        Some(Target { account, subscription, sink, abilities })
+    }
+
+    /// Returns false if the redrive was stopped, the subscription paused or the sink changed since `sink` was looked up.
+    fn sends_to(&self, sink: &Arc<OpenSink>) -> bool {
+        self.target().is_some_and(|target| Arc::ptr_eq(&target.sink, sink))
+    }
+
+    /// Checks the event against the sink's size limit and the subscription's current schema pin.
+    fn prepare(&self, stored: &StoredLetter, target: &Target) -> Result<Delivery, String> {
+        let (letter, subscription) = (&stored.letter, &target.subscription);
+        if let Some(why) = size_violation(&letter.event, target.abilities) {
+            return Err(why);
         }
-        let filter =
-            Filter::new(&FilterRecord::of(subscription), subscription, account, &self.context.schemas);
-        let event_type = Event::type_of(&letter.event).unwrap_or_default();
-        let pin = filter.match_type(event_type).flatten();
-        let dataschema = match pin.map(|pin| pin.check(&letter.event, letter.append_time)).transpose() {
-            Ok(dataschema) => dataschema.flatten(),
-            Err(why) => return Some(Err(why)),
-        };
-        let delivery = Delivery {
+        let filter = Filter::new(
+            &FilterRecord::of(subscription),
+            subscription,
+            &target.account,
+            &self.context.schemas,
+        );
+        let pin = filter.match_type(Event::type_of(&letter.event).unwrap_or_default()).flatten();
+        Ok(Delivery {
             bytes: letter.event.clone(),
             offset: letter.offset,
             partition: letter.partition,
             key: stored.key,
             append_time: letter.append_time,
-            dataschema,
-        };
-        Some(Ok(Sendable { open, delivery }))
+            dataschema: pin.map_or(Ok(None), |pin| pin.check(&letter.event, letter.append_time))?,
+        })
     }
 
-    /// One attempt, when permit, breaker and lease allow. None if they do not by now.
-    async fn attempt(&self, open: &Arc<OpenSink>, delivery: Delivery) -> Option<Attempted> {
-        let mut changes = open.breaker.watch();
-        let allowed = open.breaker.lock().allowed(self.context.now_ms());
+    /// Waits for the sink's circuit breaker and limits. Returns `None` if the caller must look up the sink and try again.
+    async fn admit(&self, sink: &Arc<OpenSink>) -> Option<(SinkPermit, AttemptTicket)> {
+        let mut changes = sink.breaker.watch();
+        let allowed = sink.breaker.lock().allowed(self.context.now_ms());
         if let Allowed::Nothing { until_ms } = allowed {
-            let until = until_ms.map_or_else(|| Instant::now() + PAUSE, |at| self.context.instant_of(at));
+            let until =
+                until_ms.map_or_else(|| Instant::now() + POLL_INTERVAL, |at| self.context.instant_of(at));
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => {}
                 changed = changes.changed() => drop(changed),
                 () = sleep_until(until) => {}
             }
             return None;
         }
-        let permit = async {
-            let _asking = self.asking.lock().await;
-            self.sends_to(open).then_some(())?;
-            Some(self.context.limits.sinks.acquire(open).await).filter(|_| self.sends_to(open))
-        };
-        let permit = self.stop.run_until_cancelled(permit).await??;
-        let probe = {
-            let mut breaker = open.breaker.lock();
-            if matches!(breaker.allowed(self.context.now_ms()), Allowed::Nothing { .. }) {
-                return None;
-            }
-            breaker.start_attempt()
-        };
-        let ticket = open.breaker.clone().ticket(probe);
-        let sink = open.sink.as_ref().ok()?;
-        let (events, begun) = ([delivery], Instant::now());
-        let mut outcomes = sink.attempt(events.to_vec(), &|| self.may_send()).await;
-        let (account, subscription) = (self.redrive.start.account, self.redrive.start.subscription);
-        if let Some(home) = self.context.dead_letters.home_now(account) {
-            let route = DeliveryRoute { account, subscription, sink: open.id };
-            self.context.sinks.recorder.attempted(&SinkRequest {
-                route,
-                time: home.now(),
-                duration: begun.elapsed(),
-                events: &events,
-                outcomes: &outcomes,
-            });
+        let _queued = self.permit_queue.lock().await;
+        self.sends_to(sink).then_some(())?;
+        let permit = self.context.limits.sinks.acquire(sink).await;
+        self.sends_to(sink).then_some(())?;
+        let mut breaker = sink.breaker.lock();
+        if matches!(breaker.allowed(self.context.now_ms()), Allowed::Nothing { .. }) {
+            return None;
         }
-        drop(permit);
-        let outcome = outcomes.pop().unwrap_or_else(|| Outcome::Retry {
-            after: None,
-            why: Failure::new("sink", "the sink gave no outcome"),
-        });
-        Some(Attempted { outcome, ticket })
+        Some((permit, sink.breaker.clone().ticket(breaker.start_attempt())))
     }
 
-    /// False if the subscription was paused, or its sink changed, while a letter waited.
-    fn sends_to(&self, open: &OpenSink) -> bool {
-        let view = self.context.catalog.view();
-        let sink = view.account(self.redrive.start.account).and_then(|account| {
-            let subscription = account.subscriptions.get(&self.redrive.start.subscription)?;
-            account.sinks.get(&subscription.sink).filter(|_| !subscription.paused)
-        });
-        sink.is_some_and(|sink| sink.id == open.id && sink.revision <= open.revision)
-            && !self.context.draining.is_cancelled()
-    }
-
-    /// Past its lease, another leader may be sending the same letters.
-    fn may_send(&self) -> bool {
-        !self.stop.is_cancelled() && self.lease.as_ref().is_some_and(LeaderLease::is_valid)
-    }
-
-    /// [`LetterFate::Unsettled`] after the pause before the next attempt.
-    async fn settle(
+    /// Records an outcome in the sink's circuit breaker. Returns the final result, or the delay before the next attempt.
+    fn record(
         &self,
         stored: &StoredLetter,
-        open: &OpenSink,
-        attempted: Attempted,
-        failures: &mut EarlierFailures,
-    ) -> LetterFate {
-        // The ticket is dropped after the verdict is recorded: a probe that failed would be repeated at once.
-        let Attempted { outcome, ticket } = attempted;
-        let source = KeySource { subscription: self.redrive.start.subscription, key: stored.key };
-        let why = match &outcome {
-            Outcome::Delivered { .. } => {
-                open.breaker.lock().record(&Verdict::Deliver, source, self.context.now_ms());
-                return LetterFate::Delivered;
-            }
-            Outcome::Withheld => {
-                drop(ticket);
-                self.pause(PAUSE).await;
-                return LetterFate::Unsettled;
-            }
-            // It was refused before: that says nothing about the sink.
-            Outcome::Rejected { why } => return LetterFate::Stays(why.to_string()),
-            Outcome::Retry { why, .. } | Outcome::Throttled { why, .. } | Outcome::SinkDown { why, .. } => {
-                why.to_string()
-            }
-        };
-        let (now_ms, random) =
-            (self.context.now_ms(), stored.key.0 ^ self.context.seed ^ self.context.now_ms());
-        let random = random.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let retry = &open.retry;
-        let pause = |after| Pause { now_ms, retry, after, random };
-        let delay_ms = {
-            let mut breaker = open.breaker.lock();
-            let history = History {
-                source,
-                now_ms,
-                is_down: breaker.is_down(),
-                deliveries: breaker.deliveries(),
-                streak: breaker.streak(),
-                failed_at_deliveries: failures.at_deliveries,
-                outage_at_deliveries: failures.at_deliveries,
-                rejections: None,
-                has_other_keys: true,
-            };
-            let was_down = breaker.is_down();
-            let verdict = judge(&history, &outcome, retry);
-            breaker.record(&verdict, history.source, now_ms);
-            failures.at_deliveries = Some(history.deliveries);
-            match verdict {
-                Verdict::Retry { after, suspect } => {
-                    failures.attempts += u32::from(!suspect);
-                    retry_delay_ms(retry, failures.attempts.max(1), after, random)
-                }
-                Verdict::Throttle { after } => {
-                    pause(after).throttle(&mut breaker);
-                    0
-                }
-                Verdict::SinkDown { after, told } => {
-                    if told || was_down {
-                        pause(after).trip(&mut breaker);
-                    } else {
-                        breaker.trip(now_ms, |_| 0);
-                    }
-                    0
-                }
-                Verdict::Deliver | Verdict::Withhold | Verdict::Reject | Verdict::HoldRejected { .. } => 0,
-            }
-        };
-        drop(ticket);
-        if failures.attempts >= retry.attempts_max.unwrap_or(ATTEMPTS_MAX) {
-            return LetterFate::Stays(why);
+        sink: &OpenSink,
+        outcome: &Outcome,
+        failures: &mut Failures,
+    ) -> ControlFlow<LetterFate, Duration> {
+        let cause = outcome.failure().map(ToString::to_string).unwrap_or_default();
+        match outcome {
+            Outcome::Withheld => return ControlFlow::Continue(POLL_INTERVAL),
+            // The event has failed before, so another rejection is no evidence that the sink is down.
+            Outcome::Rejected { .. } => return ControlFlow::Break(LetterFate::Stays(cause)),
+            _ => {}
         }
-        self.pause(Duration::from_millis(delay_ms)).await;
-        LetterFate::Unsettled
+        let (subscription, retry, now_ms) = (self.redrive.subscription, &sink.retry, self.context.now_ms());
+        let random = (stored.key.0 ^ self.context.seed ^ now_ms).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let pause = |after| Pause { now_ms, retry, after, random };
+        let mut breaker = sink.breaker.lock();
+        let before = breaker.outage();
+        let history = History {
+            source: KeySource { subscription, key: stored.key },
+            now_ms,
+            is_down: breaker.is_down(),
+            deliveries: breaker.deliveries(),
+            streak: breaker.streak(),
+            failed_at_deliveries: failures.at_deliveries,
+            outage_at_deliveries: failures.at_deliveries,
+            rejections: None,
+            has_other_keys: true,
+        };
+        failures.at_deliveries = Some(history.deliveries);
+        let next = match judge_and_record(&history, outcome, retry, random, &mut breaker) {
+            Verdict::Deliver => ControlFlow::Break(LetterFate::Delivered),
+            Verdict::Retry { after, suspect } => {
+                failures.attempts += 1;
+                let attempts_max = retry.attempts_max.or_else(|| (!suspect).then_some(DEFAULT_ATTEMPTS_MAX));
+                match pause(after).retry_delay_ms(&breaker, failures.attempts, attempts_max, suspect) {
+                    Some(delay_ms) => ControlFlow::Continue(Duration::from_millis(delay_ms)),
+                    None => ControlFlow::Break(LetterFate::Stays(cause.clone())),
+                }
+            }
+            Verdict::Throttle { after } => {
+                pause(after).throttle(&mut breaker);
+                ControlFlow::Continue(Duration::ZERO)
+            }
+            // The circuit breaker delays the next attempt.
+            _ => ControlFlow::Continue(Duration::ZERO),
+        };
+        let (after, partition) = (breaker.outage(), self.partition.id());
+        drop(breaker);
+        OutageChange { before, after, subscription, partition, pending: None, cause: &cause }.log();
+        next
     }
-
-    async fn pause(&self, pause: Duration) {
-        self.stop.run_until_cancelled(sleep(pause)).await;
-    }
-}
-
-/// An attempt that ended and is not judged yet.
-struct Attempted {
-    outcome: Outcome,
-    ticket: AttemptTicket,
-}
-
-/// A delivery and the sink it goes to.
-struct Sendable {
-    open: Arc<OpenSink>,
-    delivery: Delivery,
 }

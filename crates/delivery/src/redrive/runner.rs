@@ -135,10 +135,11 @@ impl RedriveWork {
         let (next, stop, settled) = (page.next, CancellationToken::new(), Settled::default());
         let sender = LetterSender {
             context: &self.context,
-            redrive,
+            redrive: &redrive.start,
+            partition: &self.partition,
             lease: self.partition.lease(),
             stop: &stop,
-            asking: Default::default(),
+            permit_queue: Default::default(),
         };
         let mut keys: FuturesUnordered<_> = key_queues(page)
             .into_iter()

@@ -11,7 +11,7 @@ use super::{
     parked_keys::{GivenUp, Phase},
     state::{Candidate, Mode, SubscriptionState},
 };
-use crate::judgement::Allowed;
+use crate::{attempt::size_violation, judgement::Allowed};
 
 /// Capacity left in a batch.
 #[derive(Clone, Copy)]
@@ -232,9 +232,7 @@ fn refusal(event: &BufferedEvent, abilities: Abilities) -> Option<GivenUp> {
     if let SchemaCheck::DeadLettered(reason) = event.schema {
         return Some(GivenUp { reason, detail: "the dead letter is written already".to_owned() });
     }
-    let (size_bytes, size_bytes_max) = (event.bytes.len(), abilities.event_bytes_max);
-    if size_bytes > size_bytes_max {
-        let detail = format!("the event has {size_bytes} bytes, the sink takes {size_bytes_max}");
+    if let Some(detail) = size_violation(&event.bytes, abilities) {
         return Some(GivenUp { reason: Reason::TooLarge, detail });
     }
     match &event.schema {

@@ -14,8 +14,8 @@ use super::{
     state::{Candidate, LastOutage, SubscriptionState},
 };
 use crate::{
-    backoff::{retry_after_ms, retry_delay_ms},
-    judgement::{History, KeySource, Pause, Rejections, Verdict, judge},
+    backoff::retry_delay_ms,
+    judgement::{History, KeySource, Pause, Rejections, Verdict, judge_and_record},
 };
 
 /// Reason why later events of a key in the same batch cannot be judged by their own outcome alone.
@@ -107,9 +107,8 @@ impl SubscriptionState {
     /// Judges one outcome, and acts on the verdict.
     fn judge(&mut self, item: AttemptItem, outcome: &Outcome, inputs: &mut Inputs<'_>) -> Verdict {
         let history = self.history(&item, outcome, inputs);
-        let verdict = judge(&history, outcome, inputs.retry);
-        let was_down = inputs.breaker.is_down();
-        inputs.breaker.record(&verdict, history.source, inputs.now_ms);
+        let verdict = judge_and_record(&history, outcome, inputs.retry, inputs.random, inputs.breaker);
+        let was_down = history.is_down;
         match outcome {
             Outcome::Delivered { .. } => self.failures.last_failure.clear(),
             Outcome::Withheld => {}
@@ -126,26 +125,15 @@ impl SubscriptionState {
                 }
             }
             Verdict::Reject => self.give_up_after_attempt(item, Reason::Rejected),
-            Verdict::HoldRejected { outage } => {
-                if outage {
-                    pause(None, inputs).trip(inputs.breaker);
-                }
-                self.hold_rejected(&item, &history, inputs);
-            }
+            Verdict::HoldRejected { .. } => self.hold_rejected(&item, &history, inputs),
             Verdict::Retry { after, suspect } => self.park_or_give_up(item, after, suspect, inputs),
             Verdict::Withhold | Verdict::Throttle { .. } => self.put_back(&item, inputs.now_ms),
-            Verdict::SinkDown { after, told } => {
+            Verdict::SinkDown { .. } => {
                 if matches!(outcome, Outcome::SinkDown { .. }) && !was_down {
                     let (offset, deliveries) = (item.event.offset, history.deliveries);
                     self.failures.last_outage = Some(LastOutage { offset, deliveries });
                 }
                 let is_probe = inputs.breaker.last_failed_probe() == Some(history.source);
-                if told || was_down {
-                    pause(after, inputs).trip(inputs.breaker);
-                } else {
-                    // Many have failed by now, and any other key may still be taken: the first probe need not wait.
-                    inputs.breaker.trip(inputs.now_ms, |_| 0);
-                }
                 self.hold(&item, is_probe, inputs);
             }
         }
@@ -219,8 +207,7 @@ impl SubscriptionState {
         }
     }
 
-    /// A key that is not known to be at fault may be the only one of a sink that is down: its retries come as often as
-    /// probes.
+    /// Parks the key until its next retry, or dead-letters the event if it has no attempts left.
     fn park_or_give_up(
         &mut self,
         item: AttemptItem,
@@ -229,19 +216,15 @@ impl SubscriptionState {
         inputs: &Inputs<'_>,
     ) {
         let attempts = self.attempts(&item) + 1;
-        // While several keys fail and nothing is delivered, the sink may be down: that spends nobody's attempts.
-        let may_be_outage = suspect && inputs.breaker.streak().has_several_keys();
-        let attempts_max = inputs.retry.attempts_max.filter(|_| !may_be_outage);
-        if attempts_max.is_some_and(|attempts_max| attempts >= attempts_max) {
+        let Some(delay_ms) =
+            pause(after, inputs).retry_delay_ms(inputs.breaker, attempts, inputs.retry.attempts_max, suspect)
+        else {
             if item.parked || self.window.get(item.event.offset).is_some() {
                 self.give_up_after_attempt(item, Reason::AttemptsExhausted);
             }
             return;
-        }
-        let retry = inputs.retry;
-        let delay_ms = retry_delay_ms(retry, attempts, after, inputs.random);
-        let delay_ms_max = if suspect { retry.probe_max_ms.max(retry_after_ms(after)) } else { u64::MAX };
-        let retry_at_ms = inputs.now_ms + delay_ms.min(delay_ms_max);
+        };
+        let retry_at_ms = inputs.now_ms + delay_ms;
         let deliveries = inputs.breaker.deliveries();
         self.park(&item, retry_at_ms, |failures| {
             (failures.attempts, failures.at_deliveries) = (attempts, Some(deliveries));

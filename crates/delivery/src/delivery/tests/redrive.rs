@@ -1,6 +1,8 @@
 //! Redrives and purges of dead letters.
 
+use fanfare_model::DeliveryProfile;
 use fanfare_partition::{RedriveKind, RedriveState};
+use futures_util::FutureExt;
 
 use super::{dead_letters::dead_letters, *};
 use crate::DeadLetterFilter;
@@ -9,7 +11,11 @@ const POISON: [&str; 2] = ["x", "y"];
 
 /// A world whose sink rejected `count` events of the keys of [`POISON`], in turn.
 async fn with_letters(count: usize) -> (World, Arc<Subscription>) {
-    let world = World::new().await;
+    with_letters_in(Setup::default(), count).await
+}
+
+async fn with_letters_in(setup: Setup, count: usize) -> (World, Arc<Subscription>) {
+    let world = World::with(setup).await;
     let orders = world.subscribe("orders", &["order"]).await;
     for key in POISON {
         world.sink("orders").fail_key(KeyHash::of(key), rejected());
@@ -52,6 +58,29 @@ impl World {
             }
         };
         timeout(DEADLINE, waited).await.expect("the redrive goes on")
+    }
+
+    /// Redrives all dead letters of the subscription and waits until the redrive is done.
+    async fn redrive_all(&self, of: &Subscription, number: u8) -> Redrive {
+        self.redrive(of, number, RedriveKind::Deliver, DeadLetterFilter::default()).await;
+        self.done(of, number).await
+    }
+
+    async fn use_twilio_profile(&self, of: &Subscription) {
+        let delivery = DeliverySettings { profile: DeliveryProfile::Twilio, ..DeliverySettings::default() };
+        let sink = NewSink { delivery, ..new_sink(webhook("orders")) };
+        let change = SinkChange { sink, expected_revision: None };
+        self.catalog.update_sink(self.tenant(), of.sink, change).await.unwrap();
+    }
+
+    /// Waits until a request holds a sink permit (`true`), or until none does (`false`).
+    async fn wait_for_requests(&self, expected: bool) {
+        let waited = async {
+            while self.delivery.running_requests().is_empty() == expected {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(DEADLINE, waited).await.expect("the number of running requests should change");
     }
 
     async fn done(&self, of: &Subscription, number: u8) -> Redrive {
@@ -142,7 +171,10 @@ async fn redrive_waits_for_a_sink_that_is_down_and_goes_on_after_a_crash() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cancelled_redrive_loses_no_letter_and_another_may_begin() {
-    let (world, orders) = with_letters(10).await;
+    let mut setup = Setup::default();
+    // Without an attempt limit, the failing key keeps the redrive running until it is cancelled.
+    setup.delivery.retry.attempts_max = None;
+    let (world, orders) = with_letters_in(setup, 10).await;
     world.sink("orders").heal_key(KeyHash::of("x"));
     world.sink("orders").fail_key(KeyHash::of("y"), busy("later"));
     world.redrive(&orders, 1, RedriveKind::Deliver, DeadLetterFilter::default()).await;
@@ -184,4 +216,72 @@ async fn letter_that_waits_for_the_rate_of_its_sink_follows_a_change_of_that_sin
     let by_the_change = old.attempts().started;
     world.done(&orders, 1).await;
     assert_eq!(old.attempts().started, by_the_change);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn twilio_profile_treats_a_404_during_a_redrive_as_a_rejection() {
+    let (world, orders) = with_letters(1).await;
+    world.use_twilio_profile(&orders).await;
+    let sink = world.sink("orders");
+    let why = Failure::new(Failure::HTTP_STATUS, "not found").with_status(404);
+    sink.fail_key(KeyHash::of("x"), Answer::SinkDown { after: None, why });
+    let before = sink.attempts().started;
+    let done = world.redrive_all(&orders, 1).await;
+    assert_eq!((done.withdrawn, done.stayed, sink.attempts().started - before), (0, 1, 1));
+    assert_eq!(world.stats(&orders).state, State::Active);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn twilio_age_limit_does_not_apply_to_a_redrive() {
+    let (world, orders) = with_letters(0).await;
+    world.use_twilio_profile(&orders).await;
+    world.machine.clock.advance_ms(5 * 3_600_000);
+    let event = event("order", "a", 0, "{}");
+    let old = super::dead_letters::record(&orders, 0, &event);
+    world.delivery.dead_letters().append(orders.account, KeyHash::of("a"), &old).await.unwrap();
+    assert!(world.dead_letters.now().millis_since(old.append_time) > 4 * 3_600_000);
+    assert_eq!(world.redrive_all(&orders, 1).await.withdrawn, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redrive_counts_in_the_attempt_metrics_but_not_in_the_delivery_latency() {
+    let (world, orders) = with_letters(2).await;
+    world.sink("orders").heal_key(KeyHash::of("x"));
+    let metrics = world.delivery.metrics().attempts["webhook"].clone();
+    let counts = || {
+        let outcomes = BTreeMap::from(metrics.outcomes());
+        [outcomes["delivered"], outcomes["rejected"]]
+    };
+    let ([delivered, rejected], latencies) = (counts(), metrics.latencies.distribution());
+    world.redrive_all(&orders, 1).await;
+    assert_eq!(counts(), [delivered + 1, rejected + 1]);
+    assert_eq!(metrics.latencies.distribution(), latencies);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redrive_waits_for_request_memory_and_does_not_send_after_a_pause() {
+    let (world, orders) = with_letters(1).await;
+    let sink = world.sink("orders");
+    sink.heal_key(KeyHash::of("x"));
+    let memory = world.delivery.context.limits.memory.of(orders.account);
+    let taken: Vec<_> = std::iter::from_fn(|| memory.request(0).now_or_never()).collect();
+    let before = sink.attempts().started;
+    world.redrive(&orders, 1, RedriveKind::Deliver, DeadLetterFilter::default()).await;
+    world.wait_for_requests(true).await;
+    world.catalog.set_paused(world.tenant(), orders.id, true).await.unwrap();
+    drop(taken);
+    world.wait_for_requests(false).await;
+    assert_eq!(sink.attempts().started, before);
+    world.catalog.set_paused(world.tenant(), orders.id, false).await.unwrap();
+    assert_eq!(world.done(&orders, 1).await.withdrawn, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redrive_of_a_single_failing_dead_letter_stops_at_the_attempt_limit() {
+    let (world, orders) = with_letters(1).await;
+    let sink = world.sink("orders");
+    sink.fail_key(KeyHash::of("x"), busy("later"));
+    let before = sink.attempts().started;
+    let done = world.redrive_all(&orders, 1).await;
+    assert_eq!((done.withdrawn, done.stayed, sink.attempts().started - before), (0, 1, 4));
 }

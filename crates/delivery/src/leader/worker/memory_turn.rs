@@ -8,7 +8,7 @@ use crate::{
 };
 
 pub(super) struct MemoryTurn {
-    pub(super) account: AccountMemory,
+    account: AccountMemory,
     waiting: Option<Pin<Box<dyn Future<Output = MemoryPermit> + Send>>>,
     /// Memory for the next read.
     granted: Option<MemoryPermit>,

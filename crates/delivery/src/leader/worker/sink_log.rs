@@ -6,6 +6,7 @@ use fanfare_partition::Reason;
 
 use super::super::LeaderContext;
 use crate::{
+    attempt::OutageChange,
     judgement::Outage,
     subscription::{Subscription, buffered_event::DeadLetterRequest},
 };
@@ -22,24 +23,8 @@ pub(super) fn transition(
     }
     let locked = subscription.lock();
     let (pending, cause) = (locked.machine.counters().pending(), locked.machine.last_failure());
-    let subscription = subscription.id;
-    match after {
-        Some(Outage::Down) => {
-            tracing::warn!(%subscription, %partition, pending, cause, "sink is down; holding its events and probing");
-        }
-        Some(Outage::RejectsEverything) => {
-            tracing::warn!(%subscription, %partition, pending, cause, "sink rejects everything; holding its events and probing");
-        }
-        Some(Outage::Throttled) => {
-            tracing::debug!(%subscription, %partition, pending, cause, "sink asks for a slower pace; sending less");
-        }
-        None if before == Some(Outage::Throttled) => {
-            tracing::debug!(%subscription, %partition, pending, "sink takes events again");
-        }
-        None => {
-            tracing::info!(%subscription, %partition, pending, "sink is up; delivering again, slowly at first");
-        }
-    }
+    OutageChange { before, after, subscription: subscription.id, partition, pending: Some(pending), cause }
+        .log();
 }
 
 /// Tells the error log of a dead letter that was written.

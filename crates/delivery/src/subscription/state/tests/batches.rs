@@ -161,7 +161,7 @@ fn event_too_large_for_the_sink_is_given_up_without_an_attempt() {
     let requests = dead_letters(&mut world);
     let reasons: Vec<_> = requests.iter().map(|request| (request.reason, request.attempts)).collect();
     assert_eq!(reasons, [(Reason::TooLarge, 0), (Reason::TooLarge, 0)]);
-    assert_eq!(requests[0].detail, "the event has 5 bytes, the sink takes 4");
+    assert_eq!(requests[0].detail, "the event is 5 bytes, but the sink accepts at most 4 bytes");
 }
 
 #[test]
