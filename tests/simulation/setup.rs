@@ -2,11 +2,12 @@
 
 use fanfare_catalog::{NewKey, Role, Tenant};
 use fanfare_control::{
-    Control, ControlError, EventTypeSettings, ListRequest, Selector, SelectorVersion, SinkKind, SinkSettings,
-    SubscriptionSettings, WebhookSettings,
+    Control, ControlError, EventTypeSettings, ListRequest, Selector, SelectorVersion, SinkSettings,
+    SubscriptionSettings,
 };
-use fanfare_model::{DeliverySettings, StartAt, WebhookMethod};
+use fanfare_model::{DeliverySettings, StartAt};
 use fanfare_node::Node;
+use fanfare_proto::v1::{WebhookSink, sink::Kind};
 use parking_lot::Mutex;
 
 use crate::{
@@ -168,20 +169,12 @@ fn sink_settings(route: Route) -> SinkSettings {
     SinkSettings {
         name: None,
         description: route.path.to_owned(),
-        kind: Some(SinkKind::Webhook(WebhookSettings {
+        kind: Some(Kind::Webhook(WebhookSink {
             destination: format!("http://{HOST}{}", route.path),
-            method: WebhookMethod::Post,
             batch_events: route.batch_events,
-            batch_events_max: route.batch_events.then_some(BATCH_EVENTS_MAX),
-            signing_secret: None,
-            twilio_auth_token: None,
-            signs_as_account: false,
-            ca_certificates: None,
-            client_certificate: None,
-            client_key: None,
-            headers: [].into(),
+            batch_events_max: BATCH_EVENTS_MAX,
+            ..WebhookSink::default()
         })),
-        delivery: DeliverySettings::default(),
-        timeout_ms: Some(1_000),
+        delivery: DeliverySettings { timeout_ms: Some(1_000), ..DeliverySettings::default() },
     }
 }

@@ -27,7 +27,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("json-schema", &[]),
     ("cluster", &["partition", "catalog", "raft", "log"]),
     ("ingest", &["catalog", "json-schema", "cluster", "partition"]),
-    ("sinks", &[]),
+    ("sinks", &["proto", "api"]),
     ("activity", &["cluster", "partition", "catalog", "sinks", "proto"]),
     ("delivery", &["activity", "cluster", "partition", "catalog", "json-schema", "sinks"]),
     ("query", &["delivery", "cluster", "partition", "catalog"]),

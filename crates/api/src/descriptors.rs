@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use fanfare_proto::v1::Permission;
+use fanfare_proto::v1::{Permission, Sink, StringFormat};
 use prost::Name;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, FieldDescriptor, FileDescriptor, MessageDescriptor, MethodDescriptor,
@@ -22,6 +22,22 @@ const IMMUTABLE: i32 = 5;
 /// Returns every method of the API, in declaration order.
 pub fn methods() -> impl Iterator<Item = MethodDescriptor> {
     POOL.services().flat_map(|service| service.methods().collect::<Vec<_>>())
+}
+
+/// Returns the fields of `Sink.kind`, one for each kind of sink. The name of the field is the name of the kind.
+#[must_use]
+pub fn sink_kinds() -> Vec<FieldDescriptor> {
+    let oneof = Sink::descriptor().oneofs().find(|oneof| oneof.name() == "kind");
+    oneof.expect("a sink has a kind").fields().collect()
+}
+
+/// Returns the kind of `sink` and the settings of that kind, or `None` if no kind is set.
+#[must_use]
+pub fn sink_kind(sink: &Sink) -> Option<(FieldDescriptor, DynamicMessage)> {
+    let sink = sink.to_dynamic();
+    let kind = sink_kinds().into_iter().find(|kind| sink.has_field(kind))?;
+    let settings = sink.get_field(&kind).as_message()?.clone();
+    Some((kind, settings))
 }
 
 /// Conversions between a generated message and its reflective form.
@@ -62,6 +78,16 @@ pub trait FieldExt {
     fn is_sensitive(&self) -> bool;
     /// Returns true if the field is a string that holds a JSON document.
     fn is_embedded_json(&self) -> bool;
+    /// Returns true if the field, or any field nested in it, is sensitive.
+    fn contains_secret(&self) -> bool;
+    /// Returns what the string contains.
+    fn format(&self) -> StringFormat;
+    /// Returns the maximum length of a string in a sink's settings.
+    fn bytes_max(&self) -> usize;
+    /// Returns the name of the field's command-line flag, without the leading hyphens.
+    fn flag(&self) -> String;
+    /// Returns the cluster format version that introduced the field, or 0 if it declares none.
+    fn format_version(&self) -> u32;
     /// Returns the field's type if it is a single message whose fields can be addressed by path. Lists, maps,
     /// well-known types and CloudEvents are always handled as a whole.
     fn nested(&self) -> Option<MessageDescriptor>;
@@ -90,6 +116,35 @@ impl FieldExt for FieldDescriptor {
 
     fn is_embedded_json(&self) -> bool {
         option(&self.options(), "fanfare.v1.embedded_json") == Value::Bool(true)
+    }
+
+    fn contains_secret(&self) -> bool {
+        self.is_sensitive()
+            || self
+                .kind()
+                .as_message()
+                .is_some_and(|message| message.fields().any(|field| field.contains_secret()))
+    }
+
+    fn format(&self) -> StringFormat {
+        let number = option(&self.options(), "fanfare.v1.format").as_enum_number();
+        number.and_then(|number| number.try_into().ok()).unwrap_or_default()
+    }
+
+    fn bytes_max(&self) -> usize {
+        let declared = option(&self.options(), "fanfare.v1.bytes_max").as_u32();
+        declared.filter(|bytes| *bytes > 0).unwrap_or(2048) as usize
+    }
+
+    fn flag(&self) -> String {
+        match option(&self.options(), "fanfare.v1.flag") {
+            Value::String(flag) if !flag.is_empty() => flag,
+            _ => self.name().replace('_', "-"),
+        }
+    }
+
+    fn format_version(&self) -> u32 {
+        option(&self.options(), "fanfare.v1.format_version").as_u32().unwrap_or_default()
     }
 
     fn nested(&self) -> Option<MessageDescriptor> {

@@ -14,7 +14,7 @@ mod write;
 
 pub use self::{
     parse::{json_path, parse, parse_parameter, parse_patch},
-    write::{MessageJson, is_always_written, to_json},
+    write::{MessageJson, is_always_written, to_json, to_stored_json},
 };
 
 // The full names of the messages that have a JSON form of their own.

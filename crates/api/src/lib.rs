@@ -12,7 +12,7 @@ mod update_mask;
 pub use prost_reflect as reflect;
 
 pub use self::{
-    descriptors::{ApiMessage, FieldExt, MethodExt, comment, methods, resolve},
+    descriptors::{ApiMessage, FieldExt, MethodExt, comment, methods, resolve, sink_kind, sink_kinds},
     route::{BodyBinding, ETAG_FIELD, REQUEST_ID_FIELD, Route, UPDATE_MASK_FIELD, Verb, routes},
     update_mask::UpdateMask,
 };

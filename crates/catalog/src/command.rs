@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use fanfare_model::{
-    AccountId, BrokerId, Compatibility, KeyId, PartitionId, ReplicaId, Secret, SinkConfig, SinkId, StartAt,
-    Stream, SubscriptionId, Timestamp,
+    AccountId, BrokerId, Compatibility, KeyId, PartitionId, ReplicaId, Secret, SinkId, StartAt, Stream,
+    SubscriptionId, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -189,15 +189,21 @@ pub(crate) enum Change {
 }
 
 impl Change {
+    /// Returns the cluster format version that the change requires. Sink settings declare theirs in `sink.proto`.
+    fn format_version(&self) -> u32 {
+        let settings = match self {
+            Self::CreateSink { sink, .. } | Self::UpdateSink { sink, .. } => sink.config.format_version,
+            _ => 0,
+        };
+        self.requires().version().max(settings)
+    }
+
     /// Returns the newest feature that a node needs in order to apply this change.
     ///
-    /// Do not add wildcard arms: a new kind of change, sink or stream must not compile until it has a feature. A new
+    /// Do not add wildcard arms: a new kind of change or stream must not compile until it has a feature. A new
     /// field needs an arm too, and must be omitted from the JSON while it is unset, because nodes reject unknown fields.
     fn requires(&self) -> Feature {
         match self {
-            Self::CreateSink { sink, .. } | Self::UpdateSink { sink, .. } => match sink.config {
-                SinkConfig::Webhook(_) | SinkConfig::Kinesis(_) | SinkConfig::Segment(_) => Feature::Baseline,
-            },
             Self::AssignReplicas { partitions, .. } | Self::RemoveReplicas { partitions, .. } => partitions
                 .iter()
                 .map(|partition| stream_feature(partition.stream))
@@ -220,6 +226,8 @@ impl Change {
             | Self::CreateSchemaVersion { .. }
             | Self::UpdateSchema { .. }
             | Self::DeleteSchema { .. }
+            | Self::CreateSink { .. }
+            | Self::UpdateSink { .. }
             | Self::DeleteSink { .. }
             | Self::CreateSubscription { .. }
             | Self::UpdateSubscription { .. }
@@ -310,7 +318,7 @@ pub(crate) enum CommandError {
 
 impl Command {
     pub(crate) fn new(time: Timestamp, change: Change) -> Self {
-        Self { version: change.requires().version(), time, change, conditions: None, actor: None }
+        Self { version: change.format_version(), time, change, conditions: None, actor: None }
     }
 
     /// The command under the conditions of its caller.
@@ -327,7 +335,7 @@ impl Command {
     /// # Errors
     /// [`ChangeError::Invalid`] if the change requires a feature above the cluster's format version.
     pub(crate) fn check_supported_by(&self, cluster: &ClusterView) -> Result<(), ChangeError> {
-        if cluster.supports(self.change.requires()) {
+        if self.version <= cluster.format_version {
             return Ok(());
         }
         let problem = format!(

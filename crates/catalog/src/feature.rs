@@ -3,7 +3,8 @@
 //! A cluster has one format version, which `fanfare cluster upgrade` raises once every node runs the new binary. Until
 //! then, nodes must not write or send anything that the previous binary cannot read. To add such a thing, add a
 //! [`Feature`] with the next version, point [`FORMAT_VERSION`] at it, and return it from `Change::requires`. Code
-//! outside the catalog checks [`ClusterView::supports`](crate::ClusterView::supports).
+//! outside the catalog checks [`ClusterView::supports`](crate::ClusterView::supports). A new sink kind or sink setting
+//! declares the version with the `format_version` option in `sink.proto` instead.
 
 /// The highest cluster format version that this binary supports.
 #[cfg(not(test))]

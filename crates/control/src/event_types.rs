@@ -37,7 +37,7 @@ impl Control {
             self.check_system_change(tenant)?;
         }
         let status = settings.status.unwrap_or(EventTypeStatus::Available);
-        Ok(self.catalog.create_event_type(tenant, with_status(settings, status)).await?)
+        Ok(self.catalog.create_event_type(tenant, new_event_type(settings, status)?).await?)
     }
 
     /// # Errors
@@ -82,7 +82,7 @@ impl Control {
                 self.check_system_change(tenant)?;
             }
             let status = settings.status.ok_or_else(|| FieldViolation::required("event_type.status"))?;
-            match self.catalog.update_event_type(tenant, with_status(settings, status), expected).await {
+            match self.catalog.update_event_type(tenant, new_event_type(settings, status)?, expected).await {
                 Err(error) if rounds.goes_on_after(&error) => {}
                 answer => return Ok(answer?),
             }
@@ -112,7 +112,15 @@ impl Control {
     }
 }
 
-fn with_status(settings: EventTypeSettings, status: EventTypeStatus) -> NewEventType {
+fn new_event_type(
+    settings: EventTypeSettings,
+    status: EventTypeStatus,
+) -> Result<NewEventType, FieldViolation> {
     let EventTypeSettings { name, description, schema, is_system, sink_kinds, .. } = settings;
-    NewEventType { name, description, schema, status, is_system, sink_kinds }
+    let known = fanfare_sinks::settings::kind_names();
+    if !sink_kinds.iter().all(|kind| known.contains(kind)) {
+        let problem = format!("contains an unknown kind: choose from {}", known.join(", "));
+        return Err(FieldViolation::new("event_type.sink_kinds", problem));
+    }
+    Ok(NewEventType { name, description, schema, status, is_system, sink_kinds })
 }

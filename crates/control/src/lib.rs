@@ -39,7 +39,10 @@ pub use fanfare_json_schema::{SchemaProblem, dataschema_uri};
 pub use fanfare_model::Compatibility;
 pub use fanfare_partition::{ReadError, Redrive, RedriveKind, RedriveState, Withdrawals};
 pub use fanfare_query::{DeadLetterOrder, EventStatus, State as DeliveryState, SubscriptionStats};
-pub use fanfare_sinks::{ConfigError, Delivery, event_json};
+pub use fanfare_sinks::{
+    ConfigError, Delivery, event_json,
+    settings::{Reveal, redacted},
+};
 
 pub use self::{
     activity::{ActivityRequest, RouteFilter},
@@ -54,7 +57,7 @@ pub use self::{
     list::{ListRequest, Listed},
     redrives::RedriveRequest,
     schemas::{NewSchema, VersionedSchema},
-    sinks::{KinesisSettings, SinkKind, SinkSettings, TwilioSegmentSettings, WebhookSettings},
+    sinks::SinkSettings,
     subscriptions::{
         DeletedSubscription, Selector, SelectorVersion, SubscriptionSettings, SubscriptionStatus,
     },

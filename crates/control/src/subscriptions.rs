@@ -278,7 +278,7 @@ fn check_wildcards(
     if new.types.iter().all(|one| one.prefix().is_none()) {
         return Ok(());
     }
-    let Some(kind) = account.sinks.get(&new.sink).map(|sink| sink.config.kind()) else { return Ok(()) };
+    let Some(kind) = account.sinks.get(&new.sink).map(|sink| &sink.config.kind) else { return Ok(()) };
     let names = account.event_types.keys().chain(account.system.event_types.keys());
     for chosen @ EventType { name, status, .. } in
         names.filter_map(|name| account.event_type(name)).map(Arc::as_ref)

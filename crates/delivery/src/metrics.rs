@@ -55,7 +55,7 @@ impl SubscriptionBacklog {
 #[derive(Debug, Default)]
 pub struct DeliveryMetrics {
     /// By the name of the kind of sink; one without sinks since the start has none.
-    pub attempts: BTreeMap<&'static str, Arc<AttemptMetrics>>,
+    pub attempts: BTreeMap<String, Arc<AttemptMetrics>>,
     /// Subscriptions that are attached to a partition that this node leads.
     pub subscriptions: BTreeMap<SubscriptionId, SubscriptionBacklog>,
 }

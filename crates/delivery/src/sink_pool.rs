@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
+    time::Duration,
 };
 
 use fanfare_activity::Recorder;
@@ -25,8 +26,8 @@ pub(crate) struct OpenSink {
     /// The problem of a configuration of which no sink can be made: its subscriptions wait.
     pub(crate) sink: Result<Arc<dyn Sink>, String>,
     pub(crate) limiter: SinkLimiter,
-    /// Shared by all subscriptions and partitions. Closed when the configuration changes; delivery settings leave it as
-    /// it is.
+    /// Shared by all subscriptions and partitions. Reset when the configuration or the timeout changes, but not
+    /// for other delivery settings.
     pub(crate) breaker: Arc<SharedBreaker>,
     /// The node's, with the settings of the sink.
     pub(crate) retry: RetryPolicy,
@@ -34,6 +35,7 @@ pub(crate) struct OpenSink {
     /// Shared by all sinks of the kind.
     pub(crate) attempts: Arc<AttemptMetrics>,
     config: SinkConfig,
+    timeout: Duration,
 }
 
 /// Opens each revision of a sink once.
@@ -43,7 +45,7 @@ pub(crate) struct SinkPool {
     options: Arc<DeliveryOptions>,
     sinks: Mutex<HashMap<SinkId, Arc<OpenSink>>>,
     /// By the name of the kind.
-    attempts: Mutex<BTreeMap<&'static str, Arc<AttemptMetrics>>>,
+    attempts: Mutex<BTreeMap<String, Arc<AttemptMetrics>>>,
 }
 
 impl SinkPool {
@@ -73,7 +75,7 @@ impl SinkPool {
     }
 
     /// Attempts by the kind of sink.
-    pub(crate) fn attempts(&self) -> BTreeMap<&'static str, Arc<AttemptMetrics>> {
+    pub(crate) fn attempts(&self) -> BTreeMap<String, Arc<AttemptMetrics>> {
         self.attempts.lock().clone()
     }
 
@@ -91,17 +93,17 @@ impl SinkPool {
         );
         let concurrency_max = limiter.concurrency_max;
         let (sink, breaker) = match earlier {
-            Some(earlier) if earlier.config == config.config => {
+            Some(earlier) if earlier.config == config.config && earlier.timeout == settings.timeout() => {
                 (earlier.sink.clone(), earlier.breaker.clone())
             }
             Some(_) | None => {
-                let sink = self.factory.build(config.account, &config.config);
+                let sink = self.factory.build(config.account, &config.config, settings.timeout());
                 (sink.map_err(|error| error.to_string()), SharedBreaker::new(concurrency_max))
             }
         };
         breaker.lock().set_limits(config.revision, concurrency_max);
         let retry = with_settings(&self.options.retry, settings);
-        let attempts = self.attempts.lock().entry(config.config.kind()).or_default().clone();
+        let attempts = self.attempts.lock().entry(config.config.kind.clone()).or_default().clone();
         OpenSink {
             id: config.id,
             account: config.account,
@@ -113,6 +115,7 @@ impl SinkPool {
             profile: settings.profile,
             attempts,
             config: config.config.clone(),
+            timeout: settings.timeout(),
         }
     }
 }

@@ -16,7 +16,6 @@ mod body;
 mod change_limits;
 mod permission;
 
-mod destination;
 mod page;
 pub mod problem;
 mod test_event;

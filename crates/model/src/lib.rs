@@ -21,8 +21,5 @@ pub use partition::{PartitionId, Stream};
 pub use position::{Offset, Timestamp};
 pub use schema::Compatibility;
 pub use sid::{AccountId, KeyId, RedriveId, SidError, SinkId, SubscriptionId, parse_lower_hex};
-pub use sink::{
-    ClientCertificate, DeliveryProfile, DeliverySettings, KinesisConfig, NextAuthToken, PreviousSecret,
-    Secret, Sink, SinkConfig, TwilioSegmentConfig, WebhookConfig, WebhookMethod,
-};
+pub use sink::{AccountKeys, DeliveryProfile, DeliverySettings, Secret, Sink, SinkConfig};
 pub use subscription::{EarlierSink, StartAt, SubscribedType, Subscription};

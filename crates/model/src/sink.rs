@@ -1,6 +1,6 @@
 //! Sinks: a destination and the way to deliver to it. Desired state; the crate `sinks` acts on it.
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -38,8 +38,19 @@ pub struct DeliverySettings {
     pub retry_max_ms: Option<u64>,
     /// Tries of an event that fails alone before it becomes a dead letter.
     pub attempts_max: Option<u32>,
+    /// The requested timeout. Use [`Self::timeout`] for the effective one.
+    pub timeout_ms: Option<u64>,
     #[serde(skip_serializing_if = "DeliveryProfile::is_standard")]
     pub profile: DeliveryProfile,
+}
+
+impl DeliverySettings {
+    /// Returns the timeout for a whole request: 15 s by default, and at most 5 s with the Twilio profile.
+    #[must_use]
+    pub fn timeout(&self) -> Duration {
+        let requested = self.timeout_ms.unwrap_or(15_000);
+        Duration::from_millis(if self.profile.is_standard() { requested } else { requested.min(5_000) })
+    }
 }
 
 /// The rules by which a sink's failures are judged.
@@ -60,139 +71,32 @@ impl DeliveryProfile {
     }
 }
 
-/// The kind of a sink and its configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum SinkConfig {
-    Webhook(WebhookConfig),
-    Kinesis(KinesisConfig),
-    Segment(TwilioSegmentConfig),
-}
-
-impl SinkConfig {
-    /// Every name that [`Self::kind`] gives.
-    pub const KINDS: &[&str] = &["webhook", "kinesis", "segment"];
-
-    /// The kind's name in metrics, logs and the API.
-    #[must_use]
-    pub fn kind(&self) -> &'static str {
-        match self {
-            Self::Webhook(_) => "webhook",
-            Self::Kinesis(_) => "kinesis",
-            Self::Segment(_) => "segment",
-        }
-    }
-
-    /// Time for a whole request.
-    #[must_use]
-    pub fn timeout_ms(&self) -> u32 {
-        match self {
-            Self::Webhook(webhook) => webhook.timeout_ms,
-            Self::Kinesis(kinesis) => kinesis.timeout_ms,
-            Self::Segment(segment) => segment.timeout_ms,
-        }
-    }
-}
-
-/// HTTP method of a webhook.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum WebhookMethod {
-    #[default]
-    Post,
-    Put,
-    /// The event is in the query, and there is no body.
-    Get,
-}
-
-/// CloudEvents as JSON over HTTP.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The kind of a sink and its settings, in stored form. Only the `sinks` crate interprets the settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct WebhookConfig {
-    /// As its owner wrote it, byte for byte.
-    pub destination: String,
-    pub method: WebhookMethod,
-    /// An array of events per request instead of one object.
-    pub batch_events: bool,
-    /// Most events per request when `batch_events`.
-    pub batch_events_max: u32,
-    /// Time for a whole request.
-    pub timeout_ms: u32,
-    /// Standard Webhooks secret: `whsec_` and base64.
-    pub signing_secret: Secret,
-    /// Secret before the last rotation, for as long as it is valid.
-    pub previous_secret: Option<PreviousSecret>,
-    /// Key of Twilio's signature; none leaves that header out.
-    pub twilio_auth_token: Option<Secret>,
-    /// Sign as Twilio does with the account's own key for that. The catalog keeps the token and its successor as the account's
-    /// keys are.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub signs_as_account: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub next_auth_token: Option<NextAuthToken>,
-    /// PEM of the authorities that sign the receiver's certificate, in place of the public ones.
-    pub ca_certificates: Option<String>,
-    /// Shown to a receiver that asks for one.
-    pub client_certificate: Option<ClientCertificate>,
-    /// Further headers of each request, by their names in lower case.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub headers: BTreeMap<String, Secret>,
+pub struct SinkConfig {
+    /// The name of the kind in the API, metrics and logs.
+    pub kind: String,
+    /// The cluster format version that a node needs in order to read the settings.
+    pub format_version: u32,
+    /// The settings that may appear in logs and audit records, as JSON text by field name.
+    pub visible: BTreeMap<String, String>,
+    /// All other settings, in the same form.
+    pub hidden: BTreeMap<String, Secret>,
+    /// The host of the sink's URL, for audit records. The rest of a URL may be secret.
+    pub host: Option<String>,
+    /// Present if the sink signs requests with its account's key. The catalog updates it whenever that key changes.
+    pub account_keys: Option<AccountKeys>,
 }
 
-/// A certificate by which a receiver knows the sink.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The keys with which an account signs requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ClientCertificate {
-    /// PEM of the certificate, and of those between it and its authority.
-    pub chain: String,
-    /// PEM of its private key.
-    pub key: Secret,
-    /// End of the certificate's validity.
-    pub expires: Timestamp,
-}
-
-/// The auth token that takes over at the end of a rotation.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct NextAuthToken {
-    pub secret: Secret,
-    /// First time at which requests are signed with it, and no longer with the one before.
-    pub since: Timestamp,
-}
-
-/// A signing secret that was replaced: requests are signed with it too, so that receivers can change over.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PreviousSecret {
-    pub secret: Secret,
-    /// First time at which requests are no longer signed with it.
-    pub expires: Timestamp,
-}
-
-/// CloudEvents as JSON records of an Amazon Kinesis data stream.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct KinesisConfig {
-    /// `arn:aws:kinesis:REGION:ACCOUNT:stream/NAME`
-    pub arn: String,
-    pub role_arn: Option<String>,
-    pub external_id: Option<String>,
-    pub endpoint_override: Option<String>,
-    /// Time for a whole request.
-    pub timeout_ms: u32,
-}
-
-/// Track calls to a source of Twilio Segment.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct TwilioSegmentConfig {
-    pub write_key: Secret,
-    /// JSON pointer (RFC 6901) to the user's id in an event's data; none takes the event's subject.
-    pub user_id_pointer: Option<String>,
-    /// Scheme and host in the place of `https://api.segment.io`.
-    pub endpoint_override: Option<String>,
-    /// Time for a whole request.
-    pub timeout_ms: u32,
+pub struct AccountKeys {
+    /// `None` if the account has no signing key.
+    pub current: Option<Secret>,
+    /// During a rotation, the key that replaces `current` and the time when it does.
+    pub next: Option<(Secret, Timestamp)>,
 }
 
 /// Text that must not be printed.

@@ -1,11 +1,17 @@
-//! The one error of a sink's configuration.
+//! The error for invalid sink settings.
 
-/// A configuration that no sink can be made of.
+/// An invalid sink setting.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{field}: {problem}")]
 pub struct ConfigError {
-    /// Path within the sink, such as `webhook.destination` or `kinesis.arn`.
-    pub field: &'static str,
-    /// A phrase that continues the field's name and ends with what to do.
+    /// The path within the sink, such as `webhook.destination` or `kinesis.arn`.
+    pub field: String,
+    /// What is wrong and how to fix it, worded to follow the path.
     pub problem: String,
+}
+
+impl ConfigError {
+    pub(crate) fn new(field: impl Into<String>, problem: impl Into<String>) -> Self {
+        Self { field: field.into(), problem: problem.into() }
+    }
 }

@@ -1,20 +1,20 @@
 //! Makes sinks of configurations, and checks configurations by the same rules.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use fanfare_environment::Environment;
-use fanfare_model::{AccountId, Secret, SinkConfig};
+use fanfare_model::{AccountId, AccountKeys, SinkConfig, Timestamp};
 use http::Uri;
 
 use crate::{
-    ConfigError, Sink,
-    egress::{
-        ConnectionLimits, Connector, EgressBudget, EgressPolicy, NetworkStack, SystemRoots, TlsCredentials,
-    },
-    kinesis::Kinesis,
-    memory,
-    twilio_segment::TwilioSegment,
-    webhook::{self, Webhook},
+    ConfigError, KindSettings, Sink,
+    egress::{ConnectionLimits, Connector, EgressBudget, EgressPolicy, NetworkStack, SystemRoots},
+    implementation,
+    kind::BuildContext,
+    memory, settings,
 };
 
 /// Makes sinks and checks configurations. Cheap to clone.
@@ -67,26 +67,79 @@ impl Factory {
         Self { budget, ..self }
     }
 
-    /// Checks everything about `config` that needs no connection.
+    /// Validates the settings in a request without connecting, fills in their defaults, and returns their stored form. In an
+    /// update, `stored` is the old configuration.
     ///
     /// # Errors
-    /// Names the field that is wrong and what to do.
-    pub fn check(&self, config: &SinkConfig) -> Result<(), ConfigError> {
-        match config {
-            SinkConfig::Webhook(config) => Webhook::check(config, &self.policy),
-            SinkConfig::Kinesis(config) => Kinesis::check(config, &self.policy),
-            SinkConfig::Segment(config) => TwilioSegment::check(config, &self.policy).map(drop),
-        }
+    /// Returns the first invalid setting.
+    pub fn configure(
+        &self,
+        given: KindSettings,
+        stored: Option<&SinkConfig>,
+    ) -> Result<SinkConfig, ConfigError> {
+        let stored = stored.map(settings::decode).transpose()?;
+        let mut settings = settings::validate(given, stored.clone())?;
+        let kind = implementation(&mut settings);
+        kind.complete(stored.as_ref(), &self.environment)?;
+        kind.check(&self.policy)?;
+        Ok(encode(settings))
     }
 
-    /// The sink of `account` that `config` describes. It connects with its first attempt.
+    /// Returns `config` with a new signing secret, or `None` if its kind has none. The old secret also signs requests until
+    /// `overlap_ends`, if given.
     ///
     /// # Errors
-    /// As [`Self::check`].
-    pub fn build(&self, account: AccountId, config: &SinkConfig) -> Result<Arc<dyn Sink>, ConfigError> {
+    /// Fails if this binary cannot read the settings.
+    pub fn rotate_secret(
+        &self,
+        config: &SinkConfig,
+        overlap_ends: Option<Timestamp>,
+    ) -> Result<Option<SinkConfig>, ConfigError> {
+        let mut settings = settings::decode(config)?;
+        let is_rotated =
+            implementation(&mut settings).rotate_secret(overlap_ends, self.environment.random().as_ref());
+        Ok(is_rotated.then(|| encode(settings)))
+    }
+
+    /// Creates the sink that `config` describes. It connects on its first attempt. `timeout` limits each request.
+    ///
+    /// # Errors
+    /// Fails if the settings are invalid, for example because the egress policy has changed since they were stored.
+    pub fn build(
+        &self,
+        account: AccountId,
+        config: &SinkConfig,
+        timeout: Duration,
+    ) -> Result<Arc<dyn Sink>, ConfigError> {
+        self.open(account, settings::decode(config)?, config.account_keys.as_ref(), timeout)
+    }
+
+    /// Creates a sink for delivering a test event.
+    ///
+    /// # Errors
+    /// See [`Self::build`].
+    pub fn build_for_test_event(
+        &self,
+        account: AccountId,
+        config: &SinkConfig,
+        timeout: Duration,
+    ) -> Result<Arc<dyn Sink>, ConfigError> {
+        let mut settings = settings::decode(config)?;
+        implementation(&mut settings).adapt_to_test_event();
+        self.open(account, settings, config.account_keys.as_ref(), timeout)
+    }
+
+    pub(crate) fn open(
+        &self,
+        account: AccountId,
+        mut settings: KindSettings,
+        account_keys: Option<&AccountKeys>,
+        timeout: Duration,
+    ) -> Result<Arc<dyn Sink>, ConfigError> {
+        let kind = implementation(&mut settings);
         if let Destinations::Memory(network) = &self.destinations {
-            self.check(config)?;
-            return Ok(network.sink(memory::destination(config)));
+            kind.check(&self.policy)?;
+            return Ok(network.sink(&settings::destination(settings)));
         }
         let budget = self.budget.of(account);
         let connect = |origin: &Uri, credentials| match (&self.destinations, origin.scheme_str()) {
@@ -101,20 +154,18 @@ impl Factory {
                 Connector::without_roots(self.policy.clone(), budget.clone())
             }
         };
-        let clock = self.environment.clock().clone();
-        match config {
-            SinkConfig::Webhook(config) => Ok(Arc::new(Webhook::new(config, &self.policy, clock, connect)?)),
-            SinkConfig::Kinesis(config) => Ok(Arc::new(Kinesis::new(config, &self.policy, budget)?)),
-            SinkConfig::Segment(config) => {
-                let connect = |origin: &Uri| connect(origin, TlsCredentials::default());
-                Ok(Arc::new(TwilioSegment::new(config, &self.policy, clock, connect)?))
-            }
-        }
+        kind.build(&BuildContext {
+            policy: &self.policy,
+            clock: self.environment.clock().clone(),
+            timeout,
+            budget: budget.clone(),
+            account_keys,
+            connect: &connect,
+        })
     }
+}
 
-    /// A fresh Standard Webhooks secret: `whsec_` and base64 of 24 random bytes.
-    #[must_use]
-    pub fn signing_secret(&self) -> Secret {
-        Secret::new(webhook::random_secret(self.environment.random().as_ref()))
-    }
+fn encode(mut settings: KindSettings) -> SinkConfig {
+    let account_keys = implementation(&mut settings).uses_account_keys().then(AccountKeys::default);
+    SinkConfig { account_keys, ..settings::encode(settings) }
 }

@@ -1,4 +1,4 @@
-//! Stored events for this crate's tests, encoded by hand because this crate has no generated protobuf types.
+//! Stored events for this crate's tests, encoded by hand.
 
 pub(crate) mod proxy;
 

@@ -29,8 +29,8 @@ pub(crate) struct HttpClient {
 }
 
 impl HttpClient {
-    pub(crate) fn new(connector: Connector, origin: Uri, timeout_ms: u32, clock: Arc<dyn Clock>) -> Self {
-        Self { pool: Pool::new(connector, origin), timeout: Duration::from_millis(timeout_ms.into()), clock }
+    pub(crate) fn new(connector: Connector, origin: Uri, timeout: Duration, clock: Arc<dyn Clock>) -> Self {
+        Self { pool: Pool::new(connector, origin), timeout, clock }
     }
 
     /// The outcome of all events of a request, which is made for the Unix second in which it leaves.

@@ -8,14 +8,15 @@ mod answer;
 mod arn;
 mod connection;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use aws_sdk_kinesis::{
     Client,
     primitives::Blob,
     types::{PutRecordsRequestEntry, builders::PutRecordsRequestEntryBuilder},
 };
-use fanfare_model::{Event, KinesisConfig};
+use fanfare_model::Event;
+use fanfare_proto::v1::KinesisSink;
 use tokio::{sync::OnceCell, time::timeout};
 
 use self::connection::StreamAccess;
@@ -23,6 +24,7 @@ use crate::{
     Abilities, AttemptFuture, ConfigError, Delivery, EgressPolicy, Failure, MaySend, Outcome, Sink,
     cloudevent::{OVERHEAD_BYTES, write_json},
     egress::AccountBudget,
+    kind::{BuildContext, SinkKind},
 };
 
 /// Limits of the service that hold for every stream: records and bytes of a request, bytes of a record and
@@ -34,8 +36,6 @@ const PARTITION_KEY_CHARS_MAX: usize = 256;
 
 /// Stored bytes in an attempt. Leaves room for the overhead of JSON, so that an attempt is usually one request.
 const BATCH_BYTES_MAX: usize = 2 << 20;
-const TIMEOUT_MS_MIN: u32 = 100;
-const TIMEOUT_MS_MAX: u32 = 30_000;
 
 /// One data stream.
 pub(crate) struct Kinesis {
@@ -53,21 +53,18 @@ struct Record {
     entry: PutRecordsRequestEntry,
 }
 
+impl SinkKind for KinesisSink {
+    fn check(&self, policy: &EgressPolicy) -> Result<(), ConfigError> {
+        StreamAccess::new(self, policy).map(drop)
+    }
+
+    fn build(&self, context: &BuildContext<'_>) -> Result<Arc<dyn Sink>, ConfigError> {
+        let (access, budget) = (StreamAccess::new(self, context.policy)?, context.budget.clone());
+        Ok(Arc::new(Kinesis { access, client: OnceCell::new(), budget, timeout: context.timeout }))
+    }
+}
+
 impl Kinesis {
-    pub(crate) fn check(config: &KinesisConfig, policy: &EgressPolicy) -> Result<(), ConfigError> {
-        timeout_of(config)?;
-        StreamAccess::new(config, policy).map(drop)
-    }
-
-    pub(crate) fn new(
-        config: &KinesisConfig,
-        policy: &EgressPolicy,
-        budget: AccountBudget,
-    ) -> Result<Self, ConfigError> {
-        let (timeout, access) = (timeout_of(config)?, StreamAccess::new(config, policy)?);
-        Ok(Self { access, client: OnceCell::new(), budget, timeout })
-    }
-
     /// One outcome for each of `records`, in order.
     async fn put(&self, records: Vec<PutRecordsRequestEntry>, may_send: &MaySend<'_>) -> Vec<Outcome> {
         let count = records.len();
@@ -90,15 +87,6 @@ impl Kinesis {
             }
         }
     }
-}
-
-/// The time for a whole request.
-fn timeout_of(config: &KinesisConfig) -> Result<Duration, ConfigError> {
-    if !(TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX).contains(&config.timeout_ms) {
-        let problem = format!("is {}; use {TIMEOUT_MS_MIN} to {TIMEOUT_MS_MAX}", config.timeout_ms);
-        return Err(ConfigError { field: "kinesis.timeout_ms", problem });
-    }
-    Ok(Duration::from_millis(config.timeout_ms.into()))
 }
 
 impl Sink for Kinesis {

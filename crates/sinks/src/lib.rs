@@ -5,6 +5,8 @@
 //! time, order and dead letters belong to the crate `delivery`.
 
 mod factory;
+mod kind;
+pub mod settings;
 mod sink;
 
 mod cloudevent;
@@ -23,6 +25,9 @@ mod fixture;
 #[cfg(test)]
 mod tests;
 
+/// The kind of a sink and its settings, as in the API.
+pub use fanfare_proto::v1::sink::Kind as KindSettings;
+
 pub use self::{
     cloudevent::event_json,
     config_error::ConfigError,
@@ -30,5 +35,14 @@ pub use self::{
     factory::Factory,
     failure::Failure,
     sink::{Abilities, AttemptFuture, Delivery, MaySend, Outcome, Sink},
-    webhook::client_certificate,
 };
+
+/// Returns the implementation of a sink kind. To add a kind, add its message to `Sink.kind` in `sink.proto`, implement
+/// `SinkKind` for the message in a new module, and register it here.
+fn implementation(settings: &mut KindSettings) -> &mut dyn kind::SinkKind {
+    match settings {
+        KindSettings::Kinesis(settings) => settings,
+        KindSettings::Segment(settings) => settings,
+        KindSettings::Webhook(settings) => settings,
+    }
+}

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use fanfare_model::{KeyHash, SinkConfig};
+use fanfare_model::KeyHash;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -24,14 +24,6 @@ impl Network {
     #[must_use]
     pub fn sink(&self, name: &str) -> Arc<MemorySink> {
         self.0.lock().entry(name.to_owned()).or_default().clone()
-    }
-}
-
-pub(crate) fn destination(config: &SinkConfig) -> &str {
-    match config {
-        SinkConfig::Webhook(webhook) => &webhook.destination,
-        SinkConfig::Kinesis(kinesis) => &kinesis.arn,
-        SinkConfig::Segment(segment) => segment.write_key.expose(),
     }
 }
 

@@ -9,16 +9,16 @@ use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use fanfare_environment::Clock;
-use fanfare_model::TwilioSegmentConfig;
+use fanfare_proto::v1::SegmentSink;
 use http::{HeaderValue, Request, Uri, header};
 use http_body_util::Full;
 use url::Position;
 
 use crate::{
     Abilities, AttemptFuture, ConfigError, Delivery, EgressPolicy, MaySend, Outcome, Sink,
-    egress::{Connector, basic_authorization, parse_url},
+    egress::{TlsCredentials, basic_authorization, parse_url},
     http_client::{AGENT, HttpClient},
+    kind::{BuildContext, SinkKind},
 };
 
 const ENDPOINT: &str = "https://api.segment.io";
@@ -34,36 +34,26 @@ pub(crate) struct TwilioSegment {
     user_id_pointer: Option<String>,
 }
 
-impl TwilioSegment {
-    /// The origin of the requests.
-    pub(crate) fn check(config: &TwilioSegmentConfig, policy: &EgressPolicy) -> Result<Uri, ConfigError> {
-        let wrong = |field, problem: &str| ConfigError { field, problem: problem.to_owned() };
-        let key = config.write_key.expose();
-        if key.is_empty() || !key.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':') {
-            return Err(wrong(
+impl SinkKind for SegmentSink {
+    fn check(&self, policy: &EgressPolicy) -> Result<(), ConfigError> {
+        if !self.write_key().bytes().all(|byte| byte.is_ascii_graphic() && byte != b':') {
+            return Err(ConfigError::new(
                 "segment.write_key",
-                "is no write key; copy it from the settings of the source",
+                "is not a write key: copy it from the source's settings",
             ));
         }
-        if config.user_id_pointer.as_ref().is_some_and(|pointer| !pointer.starts_with('/')) {
-            return Err(wrong("segment.user_id_pointer", "is no JSON pointer; write it as /customer/id"));
+        if !self.user_id_pointer.is_empty() && !self.user_id_pointer.starts_with('/') {
+            return Err(ConfigError::new(
+                "segment.user_id_pointer",
+                "must be a JSON pointer, such as /customer/id",
+            ));
         }
-        let field = "segment.endpoint_override";
-        let url = parse_url(config.endpoint_override.as_deref().unwrap_or(ENDPOINT), policy);
-        let url = url.map_err(|error| wrong(field, &error.to_string()))?;
-        let is_origin = &url[Position::BeforePath..] == "/" && basic_authorization(&url).is_none();
-        let origin = url.as_str().parse().ok().filter(|_| is_origin);
-        origin.ok_or_else(|| wrong(field, "is more than a scheme and a host; write it as https://host"))
+        origin(self, policy).map(drop)
     }
 
-    pub(crate) fn new(
-        config: &TwilioSegmentConfig,
-        policy: &EgressPolicy,
-        clock: Arc<dyn Clock>,
-        connect: impl FnOnce(&Uri) -> Connector,
-    ) -> Result<Self, ConfigError> {
-        let origin = Self::check(config, policy)?;
-        let credential = format!("Basic {}", STANDARD.encode(format!("{}:", config.write_key.expose())));
+    fn build(&self, context: &BuildContext<'_>) -> Result<Arc<dyn Sink>, ConfigError> {
+        let origin = origin(self, context.policy)?;
+        let credential = format!("Basic {}", STANDARD.encode(format!("{}:", self.write_key())));
         let mut credential = HeaderValue::try_from(credential).expect("base64 is printable");
         credential.set_sensitive(true);
         let template = Request::post("/v1/batch")
@@ -73,10 +63,28 @@ impl TwilioSegment {
             .header(header::USER_AGENT, AGENT)
             .body(())
             .expect("the host of a URI is printable");
-        let client = HttpClient::new(connect(&origin), origin, config.timeout_ms, clock);
-        Ok(Self { client, template, user_id_pointer: config.user_id_pointer.clone() })
+        let client = context.http_client(&origin, TlsCredentials::default());
+        let user_id_pointer = Some(self.user_id_pointer.clone()).filter(|pointer| !pointer.is_empty());
+        Ok(Arc::new(TwilioSegment { client, template, user_id_pointer }))
     }
 
+    /// The data of a test event contains no user ID.
+    fn adapt_to_test_event(&mut self) {
+        self.user_id_pointer.clear();
+    }
+}
+
+fn origin(config: &SegmentSink, policy: &EgressPolicy) -> Result<Uri, ConfigError> {
+    let field = "segment.endpoint_override";
+    let endpoint = if config.endpoint_override.is_empty() { ENDPOINT } else { &config.endpoint_override };
+    let url = parse_url(endpoint, policy).map_err(|error| ConfigError::new(field, error.to_string()))?;
+    let is_origin = &url[Position::BeforePath..] == "/" && basic_authorization(&url).is_none();
+    let origin = url.as_str().parse().ok().filter(|_| is_origin);
+    origin
+        .ok_or_else(|| ConfigError::new(field, "must contain only a scheme and a host, such as https://host"))
+}
+
+impl TwilioSegment {
     /// The body, and the outcomes that the events have if Segment takes the body.
     fn encode(&self, events: &[Delivery]) -> (Bytes, Vec<Outcome>) {
         let (mut calls, mut size_bytes, mut outcomes) = (Vec::new(), 0, Vec::new());

@@ -3,24 +3,21 @@
 mod certificates;
 mod headers;
 mod query;
+mod settings;
 mod signature;
 mod template;
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use fanfare_environment::Clock;
-use fanfare_model::{Timestamp, WebhookConfig};
-use http::Uri;
+use fanfare_model::Timestamp;
+use fanfare_proto::v1::WebhookSink;
 
-pub use self::certificates::client_certificate;
-pub(crate) use self::signature::{message_id, random_secret};
+pub(crate) use self::signature::message_id;
 use self::template::RequestTemplate;
 use crate::{
-    Abilities, AttemptFuture, ConfigError, Delivery, EgressPolicy, Failure, MaySend, Outcome, Sink,
+    Abilities, AttemptFuture, ConfigError, Delivery, Failure, MaySend, Outcome, Sink,
     cloudevent::{OVERHEAD_BYTES, write_json},
-    egress::{Connector, TlsCredentials},
     http_client::HttpClient,
+    kind::BuildContext,
 };
 
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -37,25 +34,14 @@ pub(crate) struct Webhook {
 }
 
 impl Webhook {
-    pub(crate) fn check(config: &WebhookConfig, policy: &EgressPolicy) -> Result<(), ConfigError> {
-        let template = RequestTemplate::new(config, policy)?;
-        certificates::credentials(config, template.origin()).map(drop)
-    }
-
-    pub(crate) fn new(
-        config: &WebhookConfig,
-        policy: &EgressPolicy,
-        clock: Arc<dyn Clock>,
-        connect: impl FnOnce(&Uri, TlsCredentials) -> Connector,
-    ) -> Result<Self, ConfigError> {
-        let template = RequestTemplate::new(config, policy)?;
+    fn new(config: &WebhookSink, context: &BuildContext<'_>) -> Result<Self, ConfigError> {
+        let template = RequestTemplate::new(config, context.account_keys, context.policy)?;
         let credentials = certificates::credentials(config, template.origin())?;
-        let connector = connect(template.origin(), credentials);
         Ok(Self {
-            client: HttpClient::new(connector, template.origin().clone(), config.timeout_ms, clock),
+            client: context.http_client(template.origin(), credentials),
             template,
             batch_events_max: config.batch_events.then_some(config.batch_events_max as usize),
-            certificate_expires: config.client_certificate.as_ref().map(|certificate| certificate.expires),
+            certificate_expires: certificates::expiry(config)?,
         })
     }
 

@@ -21,6 +21,19 @@ pub fn to_json(message: &impl ApiMessage) -> String {
     MessageJson(&message.to_dynamic()).to_string()
 }
 
+/// Returns the value of `field` for storage. Unlike a response, it includes input-only fields and omits default values.
+#[must_use]
+pub fn to_stored_json(field: &FieldDescriptor, value: &Value) -> serde_json::Value {
+    match value {
+        Value::List(items) => items.iter().map(|item| to_stored_json(field, item)).collect(),
+        Value::Message(message) if message.descriptor().package_name() == "fanfare.v1" => message
+            .fields()
+            .map(|(field, value)| (field.name().to_owned(), to_stored_json(&field, value)))
+            .collect(),
+        _ => serde_json::json!(ValueJson { field, value }),
+    }
+}
+
 /// Returns true if the JSON form of a message always contains `field`.
 #[must_use]
 pub fn is_always_written(field: &FieldDescriptor) -> bool {

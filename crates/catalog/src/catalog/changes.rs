@@ -1,14 +1,10 @@
 //! The changes of the catalog: each is one replicated command, validated again when it is applied.
 //!
-//! This module adds to a command all that applying needs beyond the request: fresh identifiers and secrets.
+//! This module adds to a command all that applying needs beyond the request: new identifiers.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use base64::{Engine, prelude::BASE64_STANDARD};
-use fanfare_environment::Random;
-use fanfare_model::{
-    AccountId, KeyId, Secret, Sink, SinkConfig, SinkId, StartAt, Subscription, SubscriptionId, Timestamp,
-};
+use fanfare_model::{AccountId, KeyId, Sink, SinkId, StartAt, Subscription, SubscriptionId, Timestamp};
 
 use super::Catalog;
 use crate::{
@@ -17,9 +13,6 @@ use crate::{
     command::{Change, CreatedSubscription, NewAccount},
     key::random_bytes,
 };
-
-/// Standard Webhooks allows 24 to 64 bytes.
-const SIGNING_SECRET_BYTES: usize = 24;
 
 impl Catalog {
     /// Creates an account with `key`, if the catalog has no account yet. The caller stores the key before: no other key
@@ -187,13 +180,9 @@ impl Catalog {
         self.by(tenant).change(change).await.map(drop)
     }
 
-    /// A webhook without a signing secret gets a fresh one.
-    ///
     /// # Errors
     /// See [`ChangeError`].
     pub async fn create_sink(&self, tenant: Tenant, sink: NewSink) -> Result<Arc<Sink>, ChangeError> {
-        let config = complete(sink.config, &**self.shared.environment.random());
-        let sink = NewSink { config, ..sink };
         let (account, id) = (tenant.account(), SinkId::from_bytes(self.random_id()));
         self.by(tenant).change(Change::CreateSink { account, id, sink }).await?.sink()
     }
@@ -317,17 +306,6 @@ impl Catalog {
         let id = AccountId::from_bytes(self.random_id());
         NewAccount { id, name: name.to_owned(), partitions: self.shared.options.partitions, parent: None }
     }
-}
-
-/// Adds the secret that a new webhook lacks.
-fn complete(config: SinkConfig, random: &dyn Random) -> SinkConfig {
-    let SinkConfig::Webhook(mut webhook) = config else { return config };
-    if webhook.signing_secret.expose().is_empty() {
-        let secret: [u8; SIGNING_SECRET_BYTES] = random_bytes(random);
-        webhook.signing_secret = Secret::new(format!("whsec_{}", BASE64_STANDARD.encode(secret)));
-    }
-    webhook.twilio_auth_token = webhook.twilio_auth_token.filter(|token| !token.expose().is_empty());
-    SinkConfig::Webhook(webhook)
 }
 
 fn check_document(document: &str, bytes_max: u64) -> Result<(), ChangeError> {

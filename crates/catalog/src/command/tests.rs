@@ -1,6 +1,4 @@
-use fanfare_model::{
-    AccountId, ClientCertificate, DeliverySettings, Secret, SinkConfig, SinkId, WebhookConfig, WebhookMethod,
-};
+use fanfare_model::{AccountId, AccountKeys, DeliverySettings, Secret, SinkConfig, SinkId};
 
 use super::*;
 use crate::OwnLimits;
@@ -12,31 +10,14 @@ fn delivery() -> DeliverySettings {
         retry_initial_ms: Some(500),
         retry_max_ms: None,
         attempts_max: Some(20),
+        timeout_ms: Some(5_000),
         profile: fanfare_model::DeliveryProfile::Standard,
     }
 }
 
 fn create_sink() -> Command {
-    let webhook = WebhookConfig {
-        destination: "https://example.com/hook".to_owned(),
-        method: WebhookMethod::Post,
-        batch_events: true,
-        batch_events_max: 100,
-        timeout_ms: 15_000,
-        signing_secret: Secret::new("whsec_AAAA".to_owned()),
-        previous_secret: None,
-        twilio_auth_token: None,
-        signs_as_account: false,
-        next_auth_token: None,
-        ca_certificates: Some("PEM of a CA".to_owned()),
-        client_certificate: Some(ClientCertificate {
-            chain: "PEM of a certificate".to_owned(),
-            key: Secret::new("PEM of a key".to_owned()),
-            expires: Timestamp(1_800_000_000_000),
-        }),
-        headers: [].into(),
-    };
-    let config = SinkConfig::Webhook(webhook);
+    let account_keys = Some(AccountKeys { current: Some(Secret::new("account key".to_owned())), next: None });
+    let config = SinkConfig { account_keys, ..crate::state::tests::webhook("whsec_AAAA", None) };
     let sink = NewSink { name: None, description: "orders".to_owned(), config, delivery: delivery() };
     let (account, id) = (AccountId::from_bytes([1; 16]), SinkId::from_bytes([2; 16]));
     let request = RequestId { id: "deploy-1".to_owned(), arguments: [3; 32] };
@@ -113,14 +94,14 @@ fn unknown_fields_are_rejected_in_every_golden_object() {
 }
 
 #[test]
-fn unknown_fields_are_rejected_in_kinesis_and_segment_configs() {
-    for config in [r#""kinesis":{"arn":"a""#, r#""segment":{"write_key":"k""#] {
-        let parse =
-            |extra| serde_json::from_str::<SinkConfig>(&format!(r#"{{{config},"timeout_ms":1{extra}}}}}"#));
-        parse("").unwrap();
-        let error = parse(r#","colour":"red""#).unwrap_err().to_string();
-        assert!(error.contains("unknown field `colour`"), "{error}");
-    }
+fn sink_settings_from_a_later_version_wait_for_the_upgrade() {
+    let Command { time, mut change, .. } = create_sink();
+    let Change::CreateSink { sink, .. } = &mut change else { unreachable!() };
+    sink.config.format_version = 2;
+    let command = Command::new(time, change);
+    let cluster = |format_version| ClusterView { format_version, ..ClusterView::default() };
+    assert!(command.check_supported_by(&cluster(1)).unwrap_err().to_string().contains("cluster upgrade"));
+    assert_eq!(command.check_supported_by(&cluster(2)), Ok(()));
 }
 
 #[test]
@@ -148,5 +129,5 @@ fn malformed_commands_and_unknown_changes_are_rejected() {
 fn secrets_are_not_printed() {
     let printed = format!("{:?}", create_sink());
     assert!(printed.contains("example.com"), "{printed}");
-    assert!(!printed.contains("whsec_AAAA") && !printed.contains("PEM of a key"), "{printed}");
+    assert!(!printed.contains("whsec_AAAA") && !printed.contains("account key"), "{printed}");
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fanfare_model::{AccountId, KeyId, NextAuthToken, Sink, SinkConfig, Timestamp};
+use fanfare_model::{AccountId, AccountKeys, KeyId, Sink, SinkConfig, Timestamp};
 
 use super::{Draft, Object, check_limit, check_revision};
 use crate::{AccountView, ApiKey, ChangeError, ObjectKind, Role, command::KeyRecord, names};
@@ -73,12 +73,12 @@ impl Draft<'_> {
         Ok(Object::ApiKey(revoked))
     }
 
-    /// Gives the webhooks that sign as their account the keys that it signs with from now on.
+    /// Updates the sinks that sign with the account's key after that key has changed.
     fn sign_webhooks(&mut self, account: AccountId) -> Result<(), ChangeError> {
         let (updated, revision) = (self.now, self.revision());
         let view = self.account(account)?;
         let resigned = view.sinks.values().filter_map(|sink| {
-            let config = as_account(view, sink.config.clone(), self.now);
+            let config = with_account_keys(view, sink.config.clone(), self.now);
             (config != sink.config).then(|| Sink { config, updated, revision, ..(**sink).clone() })
         });
         let resigned: Vec<_> = resigned.collect();
@@ -150,23 +150,19 @@ fn signing_key(view: &AccountView) -> Option<&Arc<ApiKey>> {
     view.keys.values().filter(signs).filter(|key| key.successor.is_none()).max_by_key(|key| key.revision)
 }
 
-/// A webhook that signs as its account, with the account's keys of now: until the end of a rotation the old one signs, so that
-/// receivers have the overlap to learn the new one.
-pub(super) fn as_account(view: &AccountView, config: SinkConfig, now: Timestamp) -> SinkConfig {
-    let SinkConfig::Webhook(mut webhook) = config else { return config };
-    if webhook.signs_as_account {
+/// Fills in the account's signing keys if the sink uses them. The old key signs until a rotation ends, which gives receivers
+/// time to switch to the new one.
+pub(super) fn with_account_keys(view: &AccountView, mut config: SinkConfig, now: Timestamp) -> SinkConfig {
+    if let Some(keys) = &mut config.account_keys {
         let newest = signing_key(view);
         let is_before =
             |key: &&Arc<ApiKey>| key.successor == newest.map(|newest| newest.id) && key.is_live(now);
         let before = newest.and_then(|_| view.keys.values().find(is_before));
-        let (old, new) = (
-            before.and_then(|key| Some((key.signing_secret.clone()?, key.expires?))),
-            newest.and_then(|key| key.signing_secret.clone()),
-        );
-        (webhook.twilio_auth_token, webhook.next_auth_token) = match (old, new) {
-            (Some((old, since)), Some(secret)) => (Some(old), Some(NextAuthToken { secret, since })),
-            (_, new) => (new, None),
+        let old = before.and_then(|key| Some((key.signing_secret.clone()?, key.expires?)));
+        *keys = match (old, newest.and_then(|key| key.signing_secret.clone())) {
+            (Some((old, since)), Some(new)) => AccountKeys { current: Some(old), next: Some((new, since)) },
+            (_, current) => AccountKeys { current, next: None },
         };
     }
-    SinkConfig::Webhook(webhook)
+    config
 }

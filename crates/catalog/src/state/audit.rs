@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use fanfare_model::{AccountId, Sink, SinkConfig, Subscription};
+use fanfare_model::{AccountId, Sink, Subscription};
 use serde_json::{Value, json};
 
 use super::{Draft, Object};
@@ -155,46 +155,25 @@ fn subscription(stored: &Subscription) -> Value {
     shown
 }
 
-/// Fields of configurations that hold no secret. A field that is added later is hidden until it stands here.
-const SHOWN: [&str; 8] = [
-    "method",
-    "batch_events",
-    "batch_events_max",
-    "timeout_ms",
-    "signs_as_account",
-    "arn",
-    "role_arn",
-    "user_id_pointer",
-];
-
-/// A sink before and after. Hidden fields are `***`, with a mark where they have changed.
+/// Describes a sink before and after a change. Hidden settings appear as `***`, and are marked if they changed.
 fn sinks(old: Option<&Sink>, new: Option<&Sink>) -> [Option<Value>; 2] {
-    let fields = |sink: &Sink| json!(sink.config)[sink.config.kind()].take();
-    let earlier = old.map(fields);
-    let shown = |sink: &Sink| {
-        let mut shown = fields(sink);
-        for (name, value) in shown.as_object_mut().into_iter().flatten() {
-            if !SHOWN.contains(&name.as_str()) && !value.is_null() {
-                let has_changed = earlier.as_ref().is_some_and(|earlier| earlier[name] != *value);
-                *value = json!(if has_changed { "*** (changed)" } else { "***" });
-            }
+    let describe = |sink: &Sink| {
+        let (config, earlier) = (&sink.config, &old.unwrap_or(sink).config);
+        let mask = |is_same| json!(if is_same { "***" } else { "*** (changed)" });
+        let mut settings = json!({});
+        for (name, text) in &config.visible {
+            settings[name] = serde_json::from_str(text).unwrap_or_else(|_| json!(text));
         }
-        shown["kind"] = json!(sink.config.kind());
-        shown["host"] = json!(host(&sink.config));
-        shown["name"] = json!(sink.name);
-        shown["description"] = json!(sink.description);
-        shown["delivery"] = json!(sink.delivery);
-        shown
+        for (name, secret) in &config.hidden {
+            settings[name] = mask(earlier.hidden.get(name) == Some(secret));
+        }
+        if config.account_keys.is_some() {
+            settings["account_keys"] = mask(earlier.account_keys == config.account_keys);
+        }
+        json!({
+            "name": sink.name, "description": sink.description, "kind": config.kind, "host": config.host,
+            "settings": settings, "delivery": sink.delivery,
+        })
     };
-    [old.map(shown), new.map(shown)]
-}
-
-/// The path of a URL may be its secret.
-fn host(config: &SinkConfig) -> Option<String> {
-    let url = match config {
-        SinkConfig::Webhook(webhook) => &webhook.destination,
-        SinkConfig::Kinesis(kinesis) => kinesis.endpoint_override.as_ref()?,
-        SinkConfig::Segment(segment) => segment.endpoint_override.as_ref()?,
-    };
-    Some(url::Url::parse(url).ok()?.host_str()?.to_owned())
+    [old.map(describe), new.map(describe)]
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fanfare_model::{AccountId, SinkConfig, Subscription};
+use fanfare_model::{AccountId, Subscription};
 
 use super::{Draft, Object, check_limit, check_revision};
 use crate::{AccountView, ChangeError, EventType, NewEventType, ObjectKind, View, names};
@@ -103,10 +103,6 @@ fn check(view: &AccountView, new: &NewEventType) -> Result<(), ChangeError> {
         let problem =
             format!("is for account {owner}, which has the other system types: use a key of that one");
         return Err(ChangeError::invalid("event_type.system", problem));
-    }
-    if new.sink_kinds.iter().any(|kind| !SinkConfig::KINDS.contains(&kind.as_str())) {
-        let problem = format!("names an unknown kind: choose among {}", SinkConfig::KINDS.join(", "));
-        return Err(ChangeError::invalid("event_type.sink_kinds", problem));
     }
     match &new.schema {
         Some(schema) if !view.schemas.contains_key(schema) => {

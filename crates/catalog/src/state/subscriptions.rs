@@ -205,7 +205,7 @@ fn check(
         let held = held.iter().any(|held| held.event_type == one.event_type);
         check_type(view, index, one, held)?;
         if !held || stored.is_some_and(|stored| stored.sink != spec.sink) {
-            check_sink_kind(view, index, one, sink.config.kind())?;
+            check_sink_kind(view, index, one, &sink.config.kind)?;
         }
     }
     Ok(())

@@ -7,8 +7,8 @@ mod refusals;
 mod requests;
 
 use fanfare_model::{
-    BrokerId, ClientCertificate, Compatibility, DeliverySettings, KeyId, KinesisConfig, PartitionId, Secret,
-    SinkConfig, SinkId, StartAt, SubscribedType, SubscriptionId, WebhookConfig, WebhookMethod,
+    BrokerId, Compatibility, DeliverySettings, KeyId, PartitionId, Secret, SinkConfig, SinkId, StartAt,
+    SubscribedType, SubscriptionId,
 };
 
 use super::*;
@@ -148,33 +148,22 @@ fn schema(id: &str) -> Change {
     Change::CreateSchema { account: ACCOUNT, id, description: String::new(), document, compatibility }
 }
 
-fn webhook(secret: &str, token: Option<&str>) -> SinkConfig {
-    SinkConfig::Webhook(WebhookConfig {
-        destination: "https://example.com/hook".to_owned(),
-        method: WebhookMethod::Post,
-        batch_events: false,
-        batch_events_max: 100,
-        timeout_ms: 15_000,
-        signing_secret: Secret::new(secret.to_owned()),
-        previous_secret: None,
-        twilio_auth_token: token.map(|token| Secret::new(token.to_owned())),
-        signs_as_account: false,
-        next_auth_token: None,
-        ca_certificates: None,
-        client_certificate: None,
-        headers: [].into(),
-    })
+pub(crate) fn webhook(secret: &str, token: Option<&str>) -> SinkConfig {
+    let hidden =
+        [("signing_secret", secret)].into_iter().chain(token.map(|token| ("twilio_auth_token", token)));
+    SinkConfig {
+        kind: "webhook".to_owned(),
+        format_version: 1,
+        visible: [("batch_events".to_owned(), "true".to_owned())].into(),
+        hidden: hidden.map(|(name, text)| (name.to_owned(), Secret::new(format!("{text:?}")))).collect(),
+        host: Some("example.com".to_owned()),
+        account_keys: None,
+    }
 }
 
 fn kinesis(arn: &str) -> SinkConfig {
-    let arn = arn.to_owned();
-    SinkConfig::Kinesis(KinesisConfig {
-        arn,
-        role_arn: None,
-        external_id: None,
-        endpoint_override: None,
-        timeout_ms: 15_000,
-    })
+    let visible = [("arn".to_owned(), format!("{arn:?}"))].into();
+    SinkConfig { kind: "kinesis".to_owned(), format_version: 1, visible, ..SinkConfig::default() }
 }
 
 fn described(description: &str, config: SinkConfig) -> NewSink {

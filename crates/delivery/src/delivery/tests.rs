@@ -32,7 +32,7 @@ use fanfare_environment::ManualClock;
 use fanfare_log::{MemoryFileSystem, Store, StoreOptions, memory::Keep};
 use fanfare_model::{
     DeliverySettings, Event, KeyHash, Offset, ReplicaId, Secret, Sink, SinkConfig, StartAt, SubscribedType,
-    Subscription, Timestamp, WebhookConfig, WebhookMethod,
+    Subscription, Timestamp,
 };
 use fanfare_partition::{
     Budgets, MemoryLimits, PartitionOptions, PartitionReplica, Quota, RecordBatchBuilder, Role,
@@ -476,21 +476,12 @@ fn destination(name: &str) -> String {
 }
 
 fn webhook(name: &str) -> SinkConfig {
-    SinkConfig::Webhook(WebhookConfig {
-        destination: destination(name),
-        method: WebhookMethod::Post,
-        batch_events: false,
-        batch_events_max: 1,
-        timeout_ms: 5_000,
-        signing_secret: Secret::new("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw".to_owned()),
-        previous_secret: None,
-        twilio_auth_token: None,
-        signs_as_account: false,
-        next_auth_token: None,
-        ca_certificates: None,
-        client_certificate: None,
-        headers: [].into(),
-    })
+    let hidden = [
+        ("destination", destination(name)),
+        ("signing_secret", "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw".to_owned()),
+    ];
+    let hidden = hidden.map(|(name, text)| (name.to_owned(), Secret::new(format!("{text:?}")))).into();
+    SinkConfig { kind: "webhook".to_owned(), hidden, ..SinkConfig::default() }
 }
 
 fn new_sink(config: SinkConfig) -> NewSink {

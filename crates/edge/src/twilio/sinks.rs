@@ -2,11 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use fanfare_control::{
-    ChangeError, ControlError, KinesisSettings, ListRequest, SinkKind, SinkSettings, TwilioSegmentSettings,
-    WebhookSettings,
-};
-use fanfare_model::{DeliverySettings, Secret, Sink, SinkConfig, SinkId, WebhookMethod};
+use fanfare_control::{ChangeError, ControlError, ListRequest, Reveal, SinkSettings, redacted};
+use fanfare_model::{DeliverySettings, Sink, SinkId};
+use fanfare_proto::v1::{KinesisSink, SegmentSink, WebhookMethod, WebhookSink, sink::Kind};
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -16,7 +14,7 @@ use super::{
     page::{self, PageItem},
     response::{TwilioError, TwilioResponse, date},
 };
-use crate::{destination, test_event};
+use crate::test_event;
 
 /// Codes of Twilio's dictionary.
 const NOT_CREATED: u32 = 91000;
@@ -40,7 +38,7 @@ struct KinesisConfiguration {
 
 #[derive(Deserialize)]
 struct SegmentConfiguration {
-    write_key: Secret,
+    write_key: String,
 }
 
 fn post() -> String {
@@ -76,7 +74,7 @@ pub(super) async fn create(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let sink_type = call.parameters.required("SinkType")?;
     let kind = kind(sink_type, configuration)?;
     let delivery = DeliverySettings::default();
-    let settings = SinkSettings { name: None, description, kind: Some(kind), delivery, timeout_ms: None };
+    let settings = SinkSettings { name: None, description, kind: Some(kind), delivery };
     let created = call.control.create_sink(call.tenant, settings).await;
     let created = created.map_err(|error| {
         let refusal = TwilioError::from(error).of_wrong_request(NOT_CREATED);
@@ -94,7 +92,7 @@ pub(super) async fn fetch(call: &Call) -> Result<TwilioResponse, TwilioError> {
 pub(super) async fn update(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let description = call.parameters.required("Description")?;
     let change =
-        |stored: &Sink| Ok(SinkSettings { description: description.to_owned(), ..SinkSettings::of(stored) });
+        |_: &Sink, current: SinkSettings| Ok(SinkSettings { description: description.to_owned(), ..current });
     call.control.sink(call.tenant, call.name(0)).map_err(refusal)?;
     let updated = call.control.update_sink(call.tenant, call.name(0), "", change).await;
     let updated =
@@ -129,7 +127,7 @@ pub(super) fn refusal(error: ControlError) -> TwilioError {
     TwilioError::from(error).of_wrong_request(SID_MALFORMED)
 }
 
-fn kind(name: &str, configuration: &str) -> Result<SinkKind, TwilioError> {
+fn kind(name: &str, configuration: &str) -> Result<Kind, TwilioError> {
     let wrong = |problem: String| TwilioError::new(StatusCode::BAD_REQUEST, NOT_CREATED, problem);
     let unreadable = |error| wrong(format!("SinkConfiguration: {error}"));
     // Serde would take the fields from an array, too.
@@ -146,31 +144,27 @@ fn kind(name: &str, configuration: &str) -> Result<SinkKind, TwilioError> {
                     return Err(wrong(format!("SinkConfiguration.method: is {other:?}, use POST or GET")));
                 }
             };
-            Ok(SinkKind::Webhook(WebhookSettings {
+            Ok(Kind::Webhook(WebhookSink {
                 destination: given.destination,
-                method,
+                method: method.into(),
                 batch_events: given.batch_events,
-                signs_as_account: true,
-                ..WebhookSettings::default()
+                sign_as_account: true,
+                ..WebhookSink::default()
             }))
         }
         "kinesis" => {
             let given: KinesisConfiguration = serde_json::from_str(configuration).map_err(unreadable)?;
-            Ok(SinkKind::Kinesis(KinesisSettings {
+            Ok(Kind::Kinesis(KinesisSink {
                 arn: given.arn,
-                role_arn: Some(given.role_arn),
+                role_arn: given.role_arn,
                 external_id: Some(given.external_id),
-                endpoint_override: None,
+                endpoint_override: String::new(),
             }))
         }
         "segment" => {
             let SegmentConfiguration { write_key } =
                 serde_json::from_str(configuration).map_err(unreadable)?;
-            Ok(SinkKind::Segment(TwilioSegmentSettings {
-                write_key,
-                user_id_pointer: None,
-                endpoint_override: None,
-            }))
+            Ok(Kind::Segment(SegmentSink { write_key: Some(write_key), ..SegmentSink::default() }))
         }
         _ => Err(wrong(format!("SinkType: {name:?} is not served, use webhook, kinesis or segment"))),
     }
@@ -178,29 +172,23 @@ fn kind(name: &str, configuration: &str) -> Result<SinkKind, TwilioError> {
 
 fn document(call: &Call, sink: &Sink) -> Value {
     let link = |rest: &str| call.link(&format!("Sinks/{}{rest}", sink.id));
-    let (kind, configuration) = match &sink.config {
-        SinkConfig::Webhook(webhook) => {
-            let method = match webhook.method {
-                WebhookMethod::Post => "post",
-                WebhookMethod::Put => "put",
-                WebhookMethod::Get => "get",
-            };
-            let destination = destination::masked(&webhook.destination);
-            (
-                "webhook",
-                json!({ "destination": destination, "method": method, "batch_events": webhook.batch_events }),
-            )
+    let configuration = match redacted(&sink.config, Reveal::Nothing) {
+        Some(Kind::Webhook(webhook)) => {
+            let method = webhook.method().as_str_name().trim_start_matches("WEBHOOK_METHOD_").to_lowercase();
+            json!({ "destination": webhook.destination, "method": method, "batch_events": webhook.batch_events })
         }
-        SinkConfig::Kinesis(kinesis) => {
-            ("kinesis", json!({ "arn": kinesis.arn, "role_arn": kinesis.role_arn }))
+        Some(Kind::Kinesis(kinesis)) => {
+            json!({ "arn": kinesis.arn, "role_arn": Some(kinesis.role_arn).filter(|arn| !arn.is_empty()) })
         }
-        SinkConfig::Segment(_) => ("segment", json!({ "write_key": "***" })),
+        Some(Kind::Segment(_)) => json!({ "write_key": "***" }),
+        // Twilio's API defines no other kinds.
+        _ => json!({}),
     };
     json!({
         "sid": sink.id.to_string(),
         "description": sink.description,
         "status": "active",
-        "sink_type": kind,
+        "sink_type": sink.config.kind,
         "sink_configuration": configuration,
         "date_created": date(sink.created),
         "date_updated": date(sink.updated),

@@ -123,7 +123,7 @@ impl MetricSources {
     }
 }
 
-fn deliveries(to: &mut Exposition, kinds: &BTreeMap<&'static str, Arc<fanfare_delivery::AttemptMetrics>>) {
+fn deliveries(to: &mut Exposition, kinds: &BTreeMap<String, Arc<fanfare_delivery::AttemptMetrics>>) {
     let mut attempts = to.counter("fanfare_delivery_attempts_total", "Attempts to deliver an event.");
     for (kind, metrics) in kinds {
         for (outcome, count) in metrics.outcomes() {

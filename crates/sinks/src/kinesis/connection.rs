@@ -24,7 +24,7 @@ use aws_smithy_http_client::{
     tls::{Provider, rustls_provider::CryptoMode},
 };
 use aws_smithy_runtime_api::client::dns::{DnsFuture, ResolveDns, ResolveDnsError};
-use fanfare_model::KinesisConfig;
+use fanfare_proto::v1::KinesisSink;
 use url::Host;
 
 use super::arn::{StreamArn, role_partition};
@@ -87,12 +87,12 @@ enum NodeCredentials {
 }
 
 impl StreamAccess {
-    pub(super) fn new(config: &KinesisConfig, policy: &EgressPolicy) -> Result<Self, ConfigError> {
-        let stream = StreamArn::parse(&config.arn).ok_or_else(|| ConfigError {
-            field: "kinesis.arn",
-            problem:
-                "is not the ARN of a data stream; write it as arn:aws:kinesis:REGION:ACCOUNT:stream/NAME"
-                    .to_owned(),
+    pub(super) fn new(config: &KinesisSink, policy: &EgressPolicy) -> Result<Self, ConfigError> {
+        let stream = StreamArn::parse(&config.arn).ok_or_else(|| {
+            ConfigError::new(
+                "kinesis.arn",
+                "is not the ARN of a data stream; write it as arn:aws:kinesis:REGION:ACCOUNT:stream/NAME",
+            )
         })?;
         Ok(Self {
             role: role(config, &stream, policy)?,
@@ -187,45 +187,47 @@ fn restricted_http(endpoint: &Endpoint, budget: AccountBudget) -> SharedHttpClie
 }
 
 fn role(
-    config: &KinesisConfig,
+    config: &KinesisSink,
     stream: &StreamArn<'_>,
     policy: &EgressPolicy,
 ) -> Result<Option<Role>, ConfigError> {
-    let Some(arn) = &config.role_arn else { return no_role(config, policy) };
+    let arn = &config.role_arn;
+    if arn.is_empty() {
+        return no_role(config, policy);
+    }
     if role_partition(arn) != Some(stream.partition) {
-        return Err(ConfigError {
-            field: "kinesis.role_arn",
-            problem: format!(
+        return Err(ConfigError::new(
+            "kinesis.role_arn",
+            format!(
                 "is not the ARN of a role beside the stream; write it as arn:{}:iam::ACCOUNT:role/NAME",
                 stream.partition
             ),
-        });
+        ));
     }
     if config.external_id.as_ref().is_some_and(|id| !is_external_id(id)) {
-        return Err(ConfigError {
-            field: "kinesis.external_id",
-            problem: "is not 2 to 1224 letters, digits or one of + = , . @ : / - _".to_owned(),
-        });
+        return Err(ConfigError::new(
+            "kinesis.external_id",
+            "is not 2 to 1224 letters, digits or one of + = , . @ : / - _",
+        ));
     }
     Ok(Some(Role { arn: arn.clone(), external_id: config.external_id.clone() }))
 }
 
 /// Refuses a missing role unless the operator allows the node's own credentials: the tenant may have no right to the
 /// stream.
-fn no_role(config: &KinesisConfig, policy: &EgressPolicy) -> Result<Option<Role>, ConfigError> {
+fn no_role(config: &KinesisSink, policy: &EgressPolicy) -> Result<Option<Role>, ConfigError> {
     if config.external_id.is_some() {
-        return Err(ConfigError {
-            field: "kinesis.external_id",
-            problem: "is only used to assume a role; set role_arn too or leave it out".to_owned(),
-        });
+        return Err(ConfigError::new(
+            "kinesis.external_id",
+            "is only used to assume a role; set role_arn too or leave it out",
+        ));
     }
     if !policy.allow_node_credentials {
-        return Err(ConfigError {
-            field: "kinesis.role_arn",
-            problem: "is required: name a role of the stream's owner that trusts this node, best with an \
-                      external_id, or let the operator set sinks.kinesis.allow_node_credentials"
-                .to_owned(),
-        });
+        return Err(ConfigError::new(
+            "kinesis.role_arn",
+            "is required: name a role of the stream's owner that trusts this node, best with an \
+                      external_id, or let the operator set sinks.kinesis.allow_node_credentials",
+        ));
     }
     Ok(None)
 }
@@ -235,14 +237,16 @@ fn is_external_id(id: &str) -> bool {
         && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+=,.@:/-_".contains(&byte))
 }
 
-fn endpoint(config: &KinesisConfig, policy: &EgressPolicy) -> Result<Option<Endpoint>, ConfigError> {
-    let Some(text) = &config.endpoint_override else { return Ok(None) };
-    let wrong = |problem| ConfigError { field: "kinesis.endpoint_override", problem };
+fn endpoint(config: &KinesisSink, policy: &EgressPolicy) -> Result<Option<Endpoint>, ConfigError> {
+    if config.endpoint_override.is_empty() {
+        return Ok(None);
+    }
+    let wrong = |problem| ConfigError::new("kinesis.endpoint_override", problem);
     if policy.proxy.is_some() {
         let problem = "is not possible here: this deployment's sinks go through a proxy; leave it out";
         return Err(wrong(problem.to_owned()));
     }
-    let url = parse_url(text, policy).map_err(|error| wrong(error.to_string()))?;
+    let url = parse_url(&config.endpoint_override, policy).map_err(|error| wrong(error.to_string()))?;
     if !url.username().is_empty() || url.password().is_some() || url.query().is_some() || url.path() != "/" {
         return Err(wrong("has more than scheme, host and port; write it as https://host:port".to_owned()));
     }

@@ -1,36 +1,37 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use fanfare_environment::Environment;
-use fanfare_model::SinkConfig;
 use fanfare_testkit::{Answer, ReceivedRequest, Receiver, answer_with};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::*;
 use crate::{
-    EgressProxy, Factory,
+    EgressProxy, Factory, KindSettings,
     fixture::{self, EventBuilder, always, delivery, proxy::Proxy},
     tests::Kind,
 };
 
 const ARN: &str = "arn:aws:kinesis:eu-central-1:123456789012:stream/orders";
+const TIMEOUT: Duration = Duration::from_secs(15);
 const ROLE: &str = "arn:aws:iam::210987654321:role/writer";
 
 pub(crate) const KIND: Kind = Kind {
     name: "kinesis",
-    open: |url, timeout_ms| std::sync::Arc::new(sink(&KinesisConfig { timeout_ms, ..config(url) }, &dev())),
+    open: |url, timeout_ms| {
+        Arc::new(Kinesis { timeout: Duration::from_millis(timeout_ms.into()), ..sink(&config(url), &dev()) })
+    },
     events: |seen| records(seen).into_iter().map(|(_, event)| event).collect(),
     taken: |seen| put_records(seen, &|_| None),
     throttled: (400, r#"{"__type": "ProvisionedThroughputExceededException"}"#),
     credentials_expired: (400, r#"{"__type": "ExpiredTokenException"}"#),
 };
 
-fn config(endpoint: &str) -> KinesisConfig {
-    KinesisConfig {
+fn config(endpoint: &str) -> KinesisSink {
+    KinesisSink {
         arn: ARN.to_owned(),
-        role_arn: None,
+        role_arn: String::new(),
         external_id: None,
-        endpoint_override: Some(endpoint.to_owned()),
-        timeout_ms: 15_000,
+        endpoint_override: endpoint.to_owned(),
     }
 }
 
@@ -44,15 +45,10 @@ fn dev() -> EgressPolicy {
     }
 }
 
-fn sink(config: &KinesisConfig, policy: &EgressPolicy) -> Kinesis {
-    let endpoint = config.endpoint_override.clone().unwrap();
+fn sink(config: &KinesisSink, policy: &EgressPolicy) -> Kinesis {
+    let endpoint = config.endpoint_override.clone();
     let access = StreamAccess::new(config, policy).unwrap().with_fixed_credentials(endpoint);
-    Kinesis {
-        access,
-        client: OnceCell::new(),
-        budget: fixture::budget(),
-        timeout: timeout_of(config).unwrap(),
-    }
+    Kinesis { access, client: OnceCell::new(), budget: fixture::budget(), timeout: TIMEOUT }
 }
 
 /// A service that answers `PutRecords`. `failing` gives the error code of an event by its id.
@@ -231,12 +227,12 @@ async fn endpoint_that_resolves_to_a_forbidden_address_is_not_dialled() {
 async fn service_is_reached_through_the_operators_proxy() {
     let proxy = Proxy::answering("HTTP/1.1 403 No").await;
     let policy = EgressPolicy { proxy: Some(EgressProxy::new(&proxy.url()).unwrap()), ..dev() };
-    let chosen = Kinesis::check(&config("https://example.com"), &policy).unwrap_err();
+    let chosen = config("https://example.com").check(&policy).unwrap_err();
     assert_eq!(chosen.field, "kinesis.endpoint_override");
-    let config = KinesisConfig { endpoint_override: None, ..config("") };
+    let config = KinesisSink { endpoint_override: String::new(), ..config("") };
     let access = StreamAccess::new(&config, &policy).unwrap();
     let access = access.with_fixed_credentials("https://kinesis.invalid".to_owned());
-    let (budget, timeout) = (fixture::budget(), timeout_of(&config).unwrap());
+    let (budget, timeout) = (fixture::budget(), TIMEOUT);
     let sink = Kinesis { access, client: OnceCell::new(), budget, timeout };
     let outcomes = sink.attempt(vec![delivery(1)], &always).await;
     assert_eq!(class(&outcomes[0]), ("down", Failure::CONNECT));
@@ -257,8 +253,8 @@ async fn role_is_assumed_with_its_external_id() {
         ),
     })
     .await;
-    let role = KinesisConfig {
-        role_arn: Some(ROLE.to_owned()),
+    let role = KinesisSink {
+        role_arn: ROLE.to_owned(),
         external_id: Some("tenant-7".to_owned()),
         ..config(&format!("http://{}", service.address()))
     };
@@ -289,8 +285,7 @@ async fn sink_is_down_if_its_role_cannot_be_assumed() {
         )
     })
     .await;
-    let role =
-        KinesisConfig { role_arn: Some(ROLE.to_owned()), ..config(&format!("http://{}", service.address())) };
+    let role = KinesisSink { role_arn: ROLE.to_owned(), ..config(&format!("http://{}", service.address())) };
     let outcomes = sink(&role, &dev()).attempt(vec![delivery(1)], &always).await;
     assert_eq!(class(&outcomes[0]), ("down", Failure::CREDENTIALS));
     let Outcome::SinkDown { why, .. } = &outcomes[0] else { panic!("the class was checked") };
@@ -331,47 +326,45 @@ async fn node_credentials_are_used_only_if_the_operator_allows_it() {
     let endpoint = format!("http://{}", service.address());
     let closed = EgressPolicy { allow_node_credentials: false, ..dev() };
     let roleless = config(&endpoint);
-    let error = Kinesis::check(&roleless, &closed).unwrap_err();
+    let error = roleless.check(&closed).unwrap_err();
     assert_eq!(error.field, "kinesis.role_arn");
     assert!(error.problem.contains("sinks.kinesis.allow_node_credentials"), "{}", error.problem);
     // A configuration that was stored while the operator allowed it is refused when the sink is built.
-    let stored = SinkConfig::Kinesis(roleless.clone());
+    let stored = crate::settings::encode(KindSettings::Kinesis(roleless.clone()));
     let refused = Factory::new(closed.clone(), Environment::system())
-        .build(fixture::ACCOUNT, &stored)
+        .build(fixture::ACCOUNT, &stored, TIMEOUT)
         .map(drop)
         .unwrap_err();
     assert_eq!(refused.field, "kinesis.role_arn");
-    let with_role = KinesisConfig { role_arn: Some(ROLE.to_owned()), ..roleless };
-    assert_eq!(Kinesis::check(&with_role, &closed), Ok(()));
-    assert!(Factory::new(dev(), Environment::system()).build(fixture::ACCOUNT, &stored).is_ok());
+    let with_role = KinesisSink { role_arn: ROLE.to_owned(), ..roleless };
+    assert_eq!(with_role.check(&closed), Ok(()));
+    assert!(Factory::new(dev(), Environment::system()).build(fixture::ACCOUNT, &stored, TIMEOUT).is_ok());
     assert_eq!(service.connections(), 0);
 }
 
 #[test]
 fn invalid_configuration_names_its_field() {
-    let good = KinesisConfig { endpoint_override: None, ..config("") };
+    let good = KinesisSink { endpoint_override: String::new(), ..config("") };
     let policy = EgressPolicy { allow_node_credentials: true, ..EgressPolicy::default() };
-    assert_eq!(Kinesis::check(&good, &policy), Ok(()));
-    let with_role = |role: &str, external_id: Option<&str>| KinesisConfig {
-        role_arn: Some(role.to_owned()),
+    assert_eq!(good.check(&policy), Ok(()));
+    let with_role = |role: &str, external_id: Option<&str>| KinesisSink {
+        role_arn: role.to_owned(),
         external_id: external_id.map(str::to_owned),
         ..good.clone()
     };
-    assert_eq!(Kinesis::check(&with_role(ROLE, Some("a+b=c,d.e@f:g/h-i_j")), &policy), Ok(()));
+    assert_eq!(with_role(ROLE, Some("a+b=c,d.e@f:g/h-i_j")).check(&policy), Ok(()));
     for (bad, field) in [
-        (KinesisConfig { arn: "orders".to_owned(), ..good.clone() }, "kinesis.arn"),
-        (KinesisConfig { timeout_ms: 99, ..good.clone() }, "kinesis.timeout_ms"),
-        (KinesisConfig { timeout_ms: 30_001, ..good.clone() }, "kinesis.timeout_ms"),
+        (KinesisSink { arn: "orders".to_owned(), ..good.clone() }, "kinesis.arn"),
         (with_role("writer", None), "kinesis.role_arn"),
         (with_role("arn:aws-cn:iam::210987654321:role/writer", None), "kinesis.role_arn"),
         (with_role(ROLE, Some("a")), "kinesis.external_id"),
         (with_role(ROLE, Some("a b")), "kinesis.external_id"),
-        (KinesisConfig { external_id: Some("id".to_owned()), ..good.clone() }, "kinesis.external_id"),
+        (KinesisSink { external_id: Some("id".to_owned()), ..good.clone() }, "kinesis.external_id"),
         (config("http://example.com:4567"), "kinesis.endpoint_override"),
         (config("https://169.254.169.254"), "kinesis.endpoint_override"),
         (config("https://user:secret@example.com"), "kinesis.endpoint_override"),
         (config("https://example.com/path"), "kinesis.endpoint_override"),
     ] {
-        assert_eq!(Kinesis::check(&bad, &policy).unwrap_err().field, field, "{bad:?}");
+        assert_eq!(bad.check(&policy).unwrap_err().field, field, "{bad:?}");
     }
 }

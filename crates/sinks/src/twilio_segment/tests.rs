@@ -1,11 +1,12 @@
+use std::time::Duration;
+
 use fanfare_environment::Environment;
-use fanfare_model::{Secret, SinkConfig};
 use fanfare_testkit::{ReceivedRequest, Receiver};
 use serde_json::Value;
 
 use super::*;
 use crate::{
-    Factory,
+    Factory, KindSettings,
     fixture::{ACCOUNT, EventBuilder, always},
     tests::Kind,
 };
@@ -13,14 +14,15 @@ use crate::{
 pub(crate) const KIND: Kind = Kind::of_http("segment", open, events);
 
 fn open(url: &str, timeout_ms: u32) -> Arc<dyn Sink> {
-    let config = TwilioSegmentConfig {
-        write_key: Secret::new("key".to_owned()),
-        user_id_pointer: None,
-        endpoint_override: Some(url.to_owned()),
-        timeout_ms,
+    let config = SegmentSink {
+        write_key: Some("key".to_owned()),
+        user_id_pointer: String::new(),
+        endpoint_override: url.to_owned(),
     };
     let policy = EgressPolicy { allow_http: true, allow_loopback: true, ..EgressPolicy::default() };
-    Factory::new(policy, Environment::system()).build(ACCOUNT, &SinkConfig::Segment(config)).unwrap()
+    Factory::new(policy, Environment::system())
+        .open(ACCOUNT, KindSettings::Segment(config), None, Duration::from_millis(timeout_ms.into()))
+        .unwrap()
 }
 
 fn events(seen: &ReceivedRequest) -> Vec<Value> {

@@ -1,6 +1,7 @@
 //! Certificates that a webhook has of its own: whom it trusts, and what it shows to receivers that ask.
 
-use fanfare_model::{ClientCertificate, Secret, Timestamp, WebhookConfig};
+use fanfare_model::Timestamp;
+use fanfare_proto::v1::WebhookSink;
 use http::Uri;
 use jiff::{civil::DateTime, tz::TimeZone};
 use rustls::{
@@ -17,33 +18,34 @@ const CERTIFICATE: &str = "webhook.client_certificate";
 const KEY: &str = "webhook.client_key";
 
 /// The certificates of `config`, for a receiver at `origin`.
-pub(super) fn credentials(config: &WebhookConfig, origin: &Uri) -> Result<TlsCredentials, ConfigError> {
+pub(super) fn credentials(config: &WebhookSink, origin: &Uri) -> Result<TlsCredentials, ConfigError> {
     let is_plain = origin.scheme_str() == Some("http");
-    for (field, is_given) in
-        [(AUTHORITIES, config.ca_certificates.is_some()), (CERTIFICATE, config.client_certificate.is_some())]
-    {
+    for (field, is_given) in [
+        (AUTHORITIES, !config.ca_certificates.is_empty()),
+        (CERTIFICATE, !config.client_certificate.is_empty()),
+    ] {
         if is_given && is_plain {
-            return Err(wrong(field, "is for https, and the destination is plain http"));
+            return Err(ConfigError::new(field, "is for https, and the destination is plain http"));
         }
     }
-    Ok(TlsCredentials {
-        authorities: config.ca_certificates.as_deref().map(authorities).transpose()?,
-        client: match &config.client_certificate {
-            Some(ClientCertificate { chain, key, .. }) => Some(certified_key(chain, key)?),
-            None => None,
-        },
-    })
+    let authorities = (!config.ca_certificates.is_empty()).then(|| authorities(&config.ca_certificates));
+    Ok(TlsCredentials { authorities: authorities.transpose()?, client: client_identity(config)? })
 }
 
-/// The certificate of a PEM chain with its key, if both are whole and belong together.
-///
-/// # Errors
-/// Names the field that is wrong and what to do.
-pub fn client_certificate(chain: String, key: Secret) -> Result<ClientCertificate, ConfigError> {
-    let certified = certified_key(&chain, &key)?;
-    let expires = certified.cert.first().and_then(|certificate| not_after(certificate));
-    let expires = expires.ok_or_else(|| wrong(CERTIFICATE, "has no end of its validity"))?;
-    Ok(ClientCertificate { chain, key, expires })
+/// Returns the time when the client certificate expires, or `None` if there is no certificate.
+pub(super) fn expiry(config: &WebhookSink) -> Result<Option<Timestamp>, ConfigError> {
+    let Some(identity) = client_identity(config)? else { return Ok(None) };
+    let expires = identity.cert.first().and_then(|certificate| not_after(certificate));
+    expires.map(Some).ok_or_else(|| ConfigError::new(CERTIFICATE, "has no expiry date"))
+}
+
+fn client_identity(config: &WebhookSink) -> Result<Option<CertifiedKey>, ConfigError> {
+    match (config.client_certificate.as_str(), &config.client_key) {
+        ("", None) => Ok(None),
+        ("", Some(_)) => Err(ConfigError::new(CERTIFICATE, "is required with a client key")),
+        (_, None) => Err(ConfigError::new(KEY, "is required with a client certificate")),
+        (chain, Some(key)) => certified_key(chain, key).map(Some),
+    }
 }
 
 /// The reason for which no receiver would take the certificate any more.
@@ -62,42 +64,40 @@ fn authorities(pem: &str) -> Result<RootCertStore, ConfigError> {
         roots.add(certificate).map_err(|error| {
             let problem =
                 format!("has a certificate that cannot be trusted ({error}): give X.509 v3 certificates");
-            wrong(AUTHORITIES, &problem)
+            ConfigError::new(AUTHORITIES, problem)
         })?;
     }
     Ok(roots)
 }
 
-fn certified_key(chain: &str, key: &Secret) -> Result<CertifiedKey, ConfigError> {
+fn certified_key(chain: &str, key: &str) -> Result<CertifiedKey, ConfigError> {
     let chain = certificates(CERTIFICATE, chain)?;
     let unusable = "is not a private key that can be used: give an RSA, ECDSA or Ed25519 key in PEM, without a passphrase";
-    let key = PrivateKeyDer::from_pem_slice(key.expose().as_bytes()).map_err(|_| wrong(KEY, unusable))?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| ConfigError::new(KEY, unusable))?;
     CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| match error {
         Error::InconsistentKeys(_) => {
-            wrong(KEY, "is not the key of webhook.client_certificate: give both anew")
+            ConfigError::new(KEY, "is not the key of webhook.client_certificate: give both anew")
         }
-        Error::InvalidCertificate(_) => wrong(CERTIFICATE, "has a certificate that is not X.509 v3"),
-        _ => wrong(KEY, unusable),
+        Error::InvalidCertificate(_) => {
+            ConfigError::new(CERTIFICATE, "has a certificate that is not X.509 v3")
+        }
+        _ => ConfigError::new(KEY, unusable),
     })
 }
 
 fn certificates(field: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     // Certificates are shown in answers.
     if pem.contains("PRIVATE KEY") {
-        return Err(wrong(field, "holds a private key: give it as webhook.client_key alone"));
+        return Err(ConfigError::new(field, "holds a private key: give it as webhook.client_key alone"));
     }
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     match certificates {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        _ => Err(wrong(
+        _ => Err(ConfigError::new(
             field,
             "is not PEM: give texts from -----BEGIN CERTIFICATE----- to -----END CERTIFICATE-----",
         )),
     }
-}
-
-fn wrong(field: &'static str, problem: &str) -> ConfigError {
-    ConfigError { field, problem: problem.to_owned() }
 }
 
 /// End of a certificate's validity (RFC 5280, 4.1). What rustls has parsed does not tell it.

@@ -1,8 +1,6 @@
 //! Headers that an owner adds to a webhook's requests: credentials and tags, and nothing that routes or frames a request.
 
-use std::collections::BTreeMap;
-
-use fanfare_model::Secret;
+use fanfare_proto::v1::WebhookHeader;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::ConfigError;
@@ -27,16 +25,32 @@ const RESERVED: [&str; 12] = [
     "x-twilio",
 ];
 
+/// Converts names to lower case and sorts by them. A header without a value keeps its stored value, because clients cannot
+/// read values back.
+pub(super) fn complete(headers: &mut [WebhookHeader], stored: &[WebhookHeader]) -> Result<(), ConfigError> {
+    for header in &mut *headers {
+        header.name.make_ascii_lowercase();
+        if let Some(kept) = stored.iter().find(|kept| header.value.is_empty() && kept.name == header.name) {
+            header.value.clone_from(&kept.value);
+        }
+    }
+    headers.sort_by(|left, right| left.name.cmp(&right.name));
+    if headers.windows(2).any(|pair| pair[0].name == pair[1].name) {
+        return Err(ConfigError::new("webhook.headers", "contains a name twice: list each header once"));
+    }
+    Ok(())
+}
+
 /// # Errors
 /// If a header is not allowed, or is in `headers` already. The problem never shows a value.
-pub(super) fn add(headers: &mut HeaderMap, own: &BTreeMap<String, Secret>) -> Result<(), ConfigError> {
-    let wrong = |problem: String| ConfigError { field: "webhook.headers", problem };
+pub(super) fn add(headers: &mut HeaderMap, own: &[WebhookHeader]) -> Result<(), ConfigError> {
+    let wrong = |problem: String| ConfigError::new("webhook.headers", problem);
     if own.len() > HEADERS_MAX
-        || own.iter().any(|(name, value)| name.len() + value.expose().len() > HEADER_BYTES_MAX)
+        || own.iter().any(|header| header.name.len() + header.value.len() > HEADER_BYTES_MAX)
     {
         return Err(wrong(format!("are too large; give at most {HEADERS_MAX} of {HEADER_BYTES_MAX} bytes")));
     }
-    for (text, value) in own {
+    for WebhookHeader { name: text, value } in own {
         let name = HeaderName::try_from(text).ok().filter(|name| is_allowed(name.as_str()));
         let name = name.ok_or_else(|| wrong(format!(
             "has {text:?}; use authorization, a name that ends in key or token, or one with x- that no proxy obeys"
@@ -44,7 +58,7 @@ pub(super) fn add(headers: &mut HeaderMap, own: &BTreeMap<String, Secret>) -> Re
         let is_printable =
             |value: &&str| !value.is_empty() && value.bytes().all(|byte| (b' '..=b'~').contains(&byte));
         let value =
-            Some(value.expose()).filter(is_printable).and_then(|value| HeaderValue::from_str(value).ok());
+            Some(value.as_str()).filter(is_printable).and_then(|value| HeaderValue::from_str(value).ok());
         let mut value =
             value.ok_or_else(|| wrong(format!("has no usable value of {name}; give printable ASCII")))?;
         value.set_sensitive(true);
@@ -70,7 +84,8 @@ mod tests {
     use super::*;
 
     fn is_taken(name: &str, value: &str) -> bool {
-        add(&mut HeaderMap::new(), &[(name.to_owned(), Secret::new(value.to_owned()))].into()).is_ok()
+        add(&mut HeaderMap::new(), &[WebhookHeader { name: name.to_owned(), value: value.to_owned() }])
+            .is_ok()
     }
 
     #[test]

@@ -41,7 +41,7 @@ impl Signer {
 }
 
 /// A fresh secret for [`Signer::new`].
-pub(crate) fn random_secret(random: &dyn Random) -> String {
+pub(super) fn random_secret(random: &dyn Random) -> String {
     let mut key = [0; SECRET_BYTES_MIN];
     random.fill(&mut key);
     format!("{SECRET_PREFIX}{}", STANDARD.encode(key))

@@ -1,7 +1,8 @@
 //! The parts that all requests of one webhook share, checked and prepared once.
 
 use bytes::Bytes;
-use fanfare_model::{Secret, WebhookConfig, WebhookMethod};
+use fanfare_model::{AccountKeys, Secret};
+use fanfare_proto::v1::{WebhookMethod, WebhookSink};
 use http::{
     HeaderMap, HeaderValue, Method, Request, Uri,
     header::{AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT},
@@ -17,8 +18,6 @@ use crate::{
 };
 
 const BATCH_EVENTS_MAX: u32 = 1000;
-const TIMEOUT_MS_MIN: u32 = 100;
-const TIMEOUT_MS_MAX: u32 = 30_000;
 const AUTH_TOKEN_BYTES_MAX: usize = 256;
 
 /// Makes signed requests.
@@ -52,22 +51,29 @@ struct NextTwilioSigner {
 }
 
 impl RequestTemplate {
-    pub(super) fn new(config: &WebhookConfig, policy: &EgressPolicy) -> Result<Self, ConfigError> {
+    pub(super) fn new(
+        config: &WebhookSink,
+        account_keys: Option<&AccountKeys>,
+        policy: &EgressPolicy,
+    ) -> Result<Self, ConfigError> {
         check_ranges(config)?;
         let url = parse_url(&config.destination, policy)
-            .map_err(|error| ConfigError { field: "webhook.destination", problem: error.to_string() })?;
-        let unsendable = || ConfigError {
-            field: "webhook.destination",
-            problem: "has characters that HTTP cannot carry; percent-encode them".to_owned(),
+            .map_err(|error| ConfigError::new("webhook.destination", error.to_string()))?;
+        let unsendable = || {
+            ConfigError::new(
+                "webhook.destination",
+                "has characters that HTTP cannot carry; percent-encode them",
+            )
         };
         let host = &url[Position::BeforeHost..Position::AfterPort];
         let origin = format!("{}://{host}", url.scheme());
         let target = &url[Position::BeforePath..Position::AfterQuery];
         let mut headers = headers(config, &url).ok_or_else(unsendable)?;
         super::headers::add(&mut headers, &config.headers)?;
+        let account_key = account_keys.and_then(|keys| keys.current.as_ref()).map(Secret::expose);
         Ok(Self {
-            method: match config.method {
-                WebhookMethod::Post => Method::POST,
+            method: match config.method() {
+                WebhookMethod::Unspecified | WebhookMethod::Post => Method::POST,
                 WebhookMethod::Put => Method::PUT,
                 WebhookMethod::Get => Method::GET,
             },
@@ -76,8 +82,8 @@ impl RequestTemplate {
             headers,
             signer: signer(&config.signing_secret)?,
             previous: previous_signer(config)?,
-            twilio: config.twilio_auth_token.as_ref().map(twilio_signer).transpose()?,
-            next_twilio: next_twilio_signer(config)?,
+            twilio: account_key.or(config.twilio_auth_token.as_deref()).map(twilio_signer).transpose()?,
+            next_twilio: next_twilio_signer(account_keys)?,
             path_start: origin.len(),
             url: origin + target,
         })
@@ -135,60 +141,56 @@ fn ascii(value: &str) -> HeaderValue {
     HeaderValue::from_str(value).expect("ids, numbers, spaces and base64 are printable ASCII")
 }
 
-fn check_ranges(config: &WebhookConfig) -> Result<(), ConfigError> {
-    if !(TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX).contains(&config.timeout_ms) {
-        return Err(ConfigError {
-            field: "webhook.timeout_ms",
-            problem: format!("is {}; use {TIMEOUT_MS_MIN} to {TIMEOUT_MS_MAX}", config.timeout_ms),
-        });
-    }
-    if config.batch_events && config.method == WebhookMethod::Get {
+fn check_ranges(config: &WebhookSink) -> Result<(), ConfigError> {
+    if config.batch_events && config.method() == WebhookMethod::Get {
         let problem = "needs a body, which GET has not; use POST, or send single events".to_owned();
-        return Err(ConfigError { field: "webhook.batch_events", problem });
+        return Err(ConfigError::new("webhook.batch_events", problem));
     }
     if config.batch_events && !(1..=BATCH_EVENTS_MAX).contains(&config.batch_events_max) {
-        return Err(ConfigError {
-            field: "webhook.batch_events_max",
-            problem: format!("is {}; use 1 to {BATCH_EVENTS_MAX}", config.batch_events_max),
-        });
+        return Err(ConfigError::new(
+            "webhook.batch_events_max",
+            format!("is {}; use 1 to {BATCH_EVENTS_MAX}", config.batch_events_max),
+        ));
     }
     Ok(())
 }
 
-fn previous_signer(config: &WebhookConfig) -> Result<Option<PreviousSigner>, ConfigError> {
-    let Some(previous) = &config.previous_secret else { return Ok(None) };
-    let expires = i64::try_from(previous.expires.0.div_ceil(1000)).unwrap_or(i64::MAX);
-    Ok(Some(PreviousSigner { signer: signer(&previous.secret)?, expires }))
+fn previous_signer(config: &WebhookSink) -> Result<Option<PreviousSigner>, ConfigError> {
+    let Some(expires) = config.previous_secret_expire_time else { return Ok(None) };
+    let expires = expires.seconds.saturating_add((expires.nanos > 0).into());
+    Ok(Some(PreviousSigner { signer: signer(&config.previous_signing_secret)?, expires }))
 }
 
-fn signer(secret: &Secret) -> Result<Signer, ConfigError> {
-    Signer::new(secret.expose()).ok_or_else(|| ConfigError {
-        field: "webhook.signing_secret",
-        problem: "is not whsec_ followed by base64 of 24 to 64 bytes; leave it out to get a generated one"
-            .to_owned(),
+fn signer(secret: &str) -> Result<Signer, ConfigError> {
+    Signer::new(secret).ok_or_else(|| {
+        ConfigError::new(
+            "webhook.signing_secret",
+            "is not whsec_ followed by base64 of 24 to 64 bytes; leave it out to get a generated one",
+        )
     })
 }
 
-fn next_twilio_signer(config: &WebhookConfig) -> Result<Option<NextTwilioSigner>, ConfigError> {
-    let Some(next) = &config.next_auth_token else { return Ok(None) };
-    let since = i64::try_from(next.since.0.div_ceil(1000)).unwrap_or(i64::MAX);
-    Ok(Some(NextTwilioSigner { signer: twilio_signer(&next.secret)?, since }))
+fn next_twilio_signer(keys: Option<&AccountKeys>) -> Result<Option<NextTwilioSigner>, ConfigError> {
+    let Some((secret, since)) = keys.and_then(|keys| keys.next.as_ref()) else { return Ok(None) };
+    let since = i64::try_from(since.0.div_ceil(1000)).unwrap_or(i64::MAX);
+    Ok(Some(NextTwilioSigner { signer: twilio_signer(secret.expose())?, since }))
 }
 
-fn twilio_signer(auth_token: &Secret) -> Result<TwilioSigner, ConfigError> {
-    let auth_token = auth_token.expose();
+fn twilio_signer(auth_token: &str) -> Result<TwilioSigner, ConfigError> {
     let has_length = (1..=AUTH_TOKEN_BYTES_MAX).contains(&auth_token.len());
-    has_length.then(|| TwilioSigner::new(auth_token)).flatten().ok_or_else(|| ConfigError {
-        field: "webhook.twilio_auth_token",
-        problem: format!("is empty or longer than {AUTH_TOKEN_BYTES_MAX} bytes; leave it out or correct it"),
+    has_length.then(|| TwilioSigner::new(auth_token)).flatten().ok_or_else(|| {
+        ConfigError::new(
+            "webhook.twilio_auth_token",
+            format!("is empty or longer than {AUTH_TOKEN_BYTES_MAX} bytes; leave it out or correct it"),
+        )
     })
 }
 
 /// The headers that never change. None if a part of the URL cannot stand in a header.
 ///
 /// Receivers written for Twilio parse only `application/json`; all others get the media type of CloudEvents.
-fn headers(config: &WebhookConfig, url: &Url) -> Option<HeaderMap> {
-    let is_for_twilio = config.twilio_auth_token.is_some() || config.signs_as_account;
+fn headers(config: &WebhookSink, url: &Url) -> Option<HeaderMap> {
+    let is_for_twilio = config.twilio_auth_token.is_some() || config.sign_as_account;
     let content_type = match (is_for_twilio, config.batch_events) {
         (true, _) => "application/json",
         (false, false) => "application/cloudevents+json",

@@ -3,10 +3,11 @@ mod certificates;
 mod proxy;
 mod reuse;
 
-use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{cell::Cell, convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
-use fanfare_environment::{Environment, Simulation};
-use fanfare_model::{NextAuthToken, PreviousSecret, Secret, Timestamp, WebhookMethod};
+use fanfare_environment::{Clock, Environment, Simulation};
+use fanfare_model::{AccountKeys, Secret, Timestamp};
+use fanfare_proto::v1::{WebhookHeader, WebhookMethod};
 use fanfare_testkit::{Receiver, answer_with};
 use futures_util::{StreamExt, stream};
 use http::{Method, Response};
@@ -22,8 +23,11 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::*;
 use crate::{
-    Failure, fixture,
+    EgressPolicy, Failure,
+    egress::Connector,
+    fixture,
     fixture::{EventBuilder, always},
+    kind::SinkKind,
     tests::Kind,
 };
 
@@ -32,45 +36,36 @@ const SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 pub(crate) const KINDS: [Kind; 3] = [
     Kind::of_http(
         "webhook",
-        |url, timeout_ms| Arc::new(sink(&WebhookConfig { timeout_ms, ..config(url) })),
+        |url, timeout_ms| Arc::new(timed_sink(&config(url), timeout_ms)),
         |seen| vec![serde_json::from_slice(&seen.body).unwrap()],
     ),
     Kind::of_http(
         "webhook with batches",
         |url, timeout_ms| {
-            Arc::new(sink(&WebhookConfig {
+            Arc::new(timed_sink(
+                &WebhookSink { batch_events: true, batch_events_max: 10, ..config(url) },
                 timeout_ms,
-                batch_events: true,
-                batch_events_max: 10,
-                ..config(url)
-            }))
+            ))
         },
         |seen| serde_json::from_slice(&seen.body).unwrap(),
     ),
     Kind::of_http(
         "webhook by GET",
         |url, timeout_ms| {
-            Arc::new(sink(&WebhookConfig { timeout_ms, method: WebhookMethod::Get, ..config(url) }))
+            Arc::new(timed_sink(
+                &WebhookSink { method: WebhookMethod::Get.into(), ..config(url) },
+                timeout_ms,
+            ))
         },
         |seen| vec![url::form_urlencoded::parse(seen.target.as_bytes()).collect()],
     ),
 ];
 
-fn config(destination: &str) -> WebhookConfig {
-    WebhookConfig {
+fn config(destination: &str) -> WebhookSink {
+    WebhookSink {
         destination: destination.to_owned(),
-        method: WebhookMethod::Post,
-        batch_events: false,
-        batch_events_max: 0,
-        timeout_ms: 5000,
-        signing_secret: Secret::new(SECRET.to_owned()),
-        previous_secret: None,
-        twilio_auth_token: None,
-        signs_as_account: false,
-        next_auth_token: None,
-        ca_certificates: None,
-        client_certificate: None,
-        headers: [].into(),
+        signing_secret: SECRET.to_owned(),
+        ..WebhookSink::default()
     }
 }
 
@@ -83,16 +78,49 @@ fn dev() -> EgressPolicy {
     }
 }
 
-fn webhook(config: &WebhookConfig, policy: &EgressPolicy, connector: Connector) -> Webhook {
-    let clock = Environment::system().clock().clone();
-    Webhook::new(config, policy, clock, |_, _| connector).unwrap()
+/// The parts of a `BuildContext` that only a few tests set.
+struct Options {
+    clock: Arc<dyn Clock>,
+    timeout_ms: u32,
+    account_keys: Option<AccountKeys>,
 }
 
-fn sink(config: &WebhookConfig) -> Webhook {
+impl Default for Options {
+    fn default() -> Self {
+        Self { clock: Environment::system().clock().clone(), timeout_ms: 5000, account_keys: None }
+    }
+}
+
+fn build(config: &WebhookSink, policy: &EgressPolicy, connector: Connector, options: Options) -> Webhook {
+    let connector = Cell::new(Some(connector));
+    let context = BuildContext {
+        policy,
+        clock: options.clock,
+        timeout: Duration::from_millis(options.timeout_ms.into()),
+        budget: fixture::budget(),
+        account_keys: options.account_keys.as_ref(),
+        connect: &|_, _| connector.take().unwrap(),
+    };
+    Webhook::new(config, &context).unwrap()
+}
+
+fn webhook(config: &WebhookSink, policy: &EgressPolicy, connector: Connector) -> Webhook {
+    build(config, policy, connector, Options::default())
+}
+
+fn sink_with(config: &WebhookSink, options: Options) -> Webhook {
+    build(config, &dev(), Connector::without_roots(Arc::new(dev()), fixture::budget()), options)
+}
+
+fn timed_sink(config: &WebhookSink, timeout_ms: u32) -> Webhook {
+    sink_with(config, Options { timeout_ms, ..Options::default() })
+}
+
+fn sink(config: &WebhookSink) -> Webhook {
     sink_under(config, dev())
 }
 
-fn sink_under(config: &WebhookConfig, policy: EgressPolicy) -> Webhook {
+fn sink_under(config: &WebhookSink, policy: EgressPolicy) -> Webhook {
     let policy = Arc::new(policy);
     webhook(config, &policy, Connector::without_roots(policy.clone(), fixture::budget()))
 }
@@ -149,8 +177,13 @@ async fn a_rotated_secret_signs_beside_the_new_one_until_it_expires() {
     let receiver = Receiver::answering(200).await;
     let now = Environment::system().clock().unix_ms();
     for (expires, signatures) in [(now + 60_000, 2), (now - 60_000, 1)] {
-        let previous = PreviousSecret { secret: Secret::new(OLD.to_owned()), expires: Timestamp(expires) };
-        let config = WebhookConfig { previous_secret: Some(previous), ..config(&receiver.url()) };
+        let previous_secret_expire_time =
+            Some((std::time::UNIX_EPOCH + Duration::from_millis(expires)).into());
+        let config = WebhookSink {
+            previous_signing_secret: OLD.to_owned(),
+            previous_secret_expire_time,
+            ..config(&receiver.url())
+        };
         assert_eq!(attempt_one(&sink(&config)).await, Outcome::OK);
         let seen = receiver.last_request();
         let signature = seen.headers["webhook-signature"].to_str().unwrap();
@@ -168,7 +201,12 @@ async fn signature_time_is_that_of_the_environment() {
     let clock = Environment::simulated(&Simulation::new(1)).clock().clone();
     let started_seconds = clock.unix_ms() / 1_000;
     let connector = Connector::without_roots(policy.clone(), fixture::budget());
-    let sink = Webhook::new(&config(&receiver.url()), &policy, clock.clone(), |_, _| connector).unwrap();
+    let sink = build(
+        &config(&receiver.url()),
+        &policy,
+        connector,
+        Options { clock: clock.clone(), ..Options::default() },
+    );
     assert_eq!(attempt_one(&sink).await, Outcome::OK);
     let timestamp = receiver.last_request().headers["webhook-timestamp"].to_str().unwrap().to_owned();
     let timestamp: u64 = timestamp.parse().unwrap();
@@ -178,10 +216,10 @@ async fn signature_time_is_that_of_the_environment() {
 #[tokio::test]
 async fn batch_arrives_as_one_signed_array_in_order() {
     let receiver = Receiver::answering(200).await;
-    let config = WebhookConfig {
+    let config = WebhookSink {
         batch_events: true,
         batch_events_max: 10,
-        method: WebhookMethod::Put,
+        method: WebhookMethod::Put.into(),
         ..config(&receiver.url())
     };
     let sink = sink(&config);
@@ -205,7 +243,7 @@ async fn batch_arrives_as_one_signed_array_in_order() {
 #[tokio::test]
 async fn attempt_without_encodable_events_makes_no_request() {
     let receiver = Receiver::answering(200).await;
-    let batch = sink(&WebhookConfig { batch_events: true, batch_events_max: 2, ..config(&receiver.url()) });
+    let batch = sink(&WebhookSink { batch_events: true, batch_events_max: 2, ..config(&receiver.url()) });
     assert!(batch.attempt(vec![], &always).await.is_empty());
     let unencodable = EventBuilder::new("bad", "/orders", "t").text("Upper", "x").delivery();
     let outcomes = batch.attempt(vec![unencodable.clone()], &always).await;
@@ -220,7 +258,7 @@ async fn sink_with_a_twilio_token_sends_requests_like_twilio() {
     let receiver = Receiver::answering(200).await;
     let url = format!("http://us%40er:p%3Aw@{}/hook?a=1", receiver.address());
     let token = "0123456789abcdef0123456789abcdef";
-    let config = WebhookConfig { twilio_auth_token: Some(Secret::new(token.to_owned())), ..config(&url) };
+    let config = WebhookSink { twilio_auth_token: Some(token.to_owned()), ..config(&url) };
     assert_eq!(attempt_one(&sink(&config)).await, Outcome::OK);
     let seen = receiver.last_request();
     assert_eq!(seen.headers["content-type"], "application/json");
@@ -240,21 +278,18 @@ async fn a_webhook_is_signed_with_the_next_auth_token_once_its_time_has_come() {
     let now = Environment::system().clock().unix_ms();
     let secret = |text: &str| Secret::new(text.to_owned());
     for (since, signing) in [(now + 60_000, "old"), (now - 60_000, "new")] {
-        let next = NextAuthToken { secret: secret("new"), since: Timestamp(since) };
-        let config = WebhookConfig {
-            twilio_auth_token: Some(secret("old")),
-            signs_as_account: true,
-            next_auth_token: Some(next),
-            ..config(&receiver.url())
-        };
-        assert_eq!(attempt_one(&sink(&config)).await, Outcome::OK);
+        let keys =
+            AccountKeys { current: Some(secret("old")), next: Some((secret("new"), Timestamp(since))) };
+        let config = WebhookSink { sign_as_account: true, ..config(&receiver.url()) };
+        let sink = sink_with(&config, Options { account_keys: Some(keys), ..Options::default() });
+        assert_eq!(attempt_one(&sink).await, Outcome::OK);
         let seen = receiver.last_request();
         let requested = format!("http://{}{}", receiver.address(), seen.target);
         let signature = signature::TwilioSigner::new(signing).unwrap().sign(&requested);
         assert_eq!(seen.headers["x-twilio-signature"], signature, "{signing}");
     }
     // An account without a signing key has the requests that Twilio's receivers read, and no signature.
-    let config = WebhookConfig { signs_as_account: true, ..config(&receiver.url()) };
+    let config = WebhookSink { sign_as_account: true, ..config(&receiver.url()) };
     assert_eq!(attempt_one(&sink(&config)).await, Outcome::OK);
     let seen = receiver.last_request();
     assert_eq!(seen.headers["content-type"], "application/json");
@@ -350,7 +385,7 @@ async fn endless_body_does_not_delay_the_outcome() {
         Response::new(BodyExt::boxed(StreamBody::new(body)))
     })
     .await;
-    let sink = sink(&WebhookConfig { timeout_ms: 30_000, ..config(&receiver.url()) });
+    let sink = timed_sink(&config(&receiver.url()), 30_000);
     let started = Instant::now();
     assert_eq!(attempt_one(&sink).await, Outcome::OK);
     assert!(started.elapsed() < Duration::from_secs(10), "took {:?}", started.elapsed());
@@ -435,8 +470,8 @@ async fn each_kind_of_failure_has_its_class() {
         (huge_head, End::Wait, Failure::PROTOCOL, true),
     ] {
         let (address, _serving) = raw_server(answer, end).await;
-        let config = WebhookConfig { timeout_ms: 300, ..config(&format!("http://{address}/")) };
-        let outcome = attempt_one(&sink(&config)).await;
+        let config = config(&format!("http://{address}/"));
+        let outcome = attempt_one(&timed_sink(&config, 300)).await;
         assert_eq!(
             why(&outcome).class,
             class,
@@ -501,24 +536,18 @@ async fn dropping_an_attempt_ends_its_connection() {
 #[test]
 fn invalid_configuration_names_its_field() {
     let good = config("https://example.com/hook");
-    assert_eq!(Webhook::check(&good, &EgressPolicy::default()), Ok(()));
-    let with_secret =
-        |secret: &str| WebhookConfig { signing_secret: Secret::new(secret.to_owned()), ..good.clone() };
-    let batch = |events| WebhookConfig { batch_events: true, batch_events_max: events, ..good.clone() };
+    assert_eq!(good.check(&EgressPolicy::default()), Ok(()));
+    let with_secret = |secret: &str| WebhookSink { signing_secret: secret.to_owned(), ..good.clone() };
+    let batch = |events| WebhookSink { batch_events: true, batch_events_max: events, ..good.clone() };
     for (bad, field) in [
         (config("http://example.com/"), "webhook.destination"),
         (config("https://10.0.0.1/"), "webhook.destination"),
         (with_secret("secret"), "webhook.signing_secret"),
-        (WebhookConfig { timeout_ms: 99, ..good.clone() }, "webhook.timeout_ms"),
-        (WebhookConfig { timeout_ms: 30_001, ..good.clone() }, "webhook.timeout_ms"),
         (batch(0), "webhook.batch_events_max"),
         (batch(1001), "webhook.batch_events_max"),
-        (
-            WebhookConfig { twilio_auth_token: Some(Secret::new(String::new())), ..good.clone() },
-            "webhook.twilio_auth_token",
-        ),
+        (WebhookSink { twilio_auth_token: Some(String::new()), ..good.clone() }, "webhook.twilio_auth_token"),
     ] {
-        let error = Webhook::check(&bad, &EgressPolicy::default()).unwrap_err();
+        let error = bad.check(&EgressPolicy::default()).unwrap_err();
         assert_eq!(error.field, field);
         assert!(!error.problem.contains("secret\""), "{error}");
     }
@@ -567,9 +596,12 @@ fn wire_head(delivery: Delivery) -> String {
 #[tokio::test]
 async fn get_carries_the_event_in_a_signed_query_beside_the_owners_headers() {
     let receiver = Receiver::answering(200).await;
-    let headers = [("x-tenant".to_owned(), Secret::new("acme".to_owned()))].into();
-    let config =
-        WebhookConfig { method: WebhookMethod::Get, headers, ..config(&format!("{}?own=1", receiver.url())) };
+    let headers = vec![WebhookHeader { name: "x-tenant".to_owned(), value: "acme".to_owned() }];
+    let config = WebhookSink {
+        method: WebhookMethod::Get.into(),
+        headers,
+        ..config(&format!("{}?own=1", receiver.url()))
+    };
     assert_eq!(sink(&config).attempt(vec![fixture::delivery(7)], &always).await, [Outcome::OK]);
     let seen = receiver.last_request();
     assert_eq!((&seen.method, seen.body.len()), (&Method::GET, 0));

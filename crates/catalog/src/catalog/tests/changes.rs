@@ -1,31 +1,14 @@
 //! What callers of a running catalog rely on.
 
 use fanfare_log::Payload;
-use fanfare_model::{
-    DeliverySettings, Secret, SinkConfig, SinkId, StartAt, SubscribedType, SubscriptionId, WebhookConfig,
-    WebhookMethod,
-};
+use fanfare_model::{DeliverySettings, SinkConfig, SinkId, StartAt, SubscribedType, SubscriptionId};
 use fanfare_raft::{Proposal, Role};
 
 use super::*;
 use crate::{NewSink, NewSubscription, ObjectKind, SinkChange, machine::COMMAND};
 
 fn webhook(secret: &str) -> SinkConfig {
-    SinkConfig::Webhook(WebhookConfig {
-        destination: "https://example.com/hook".to_owned(),
-        method: WebhookMethod::Put,
-        batch_events: false,
-        batch_events_max: 1,
-        timeout_ms: 1000,
-        signing_secret: Secret::new(secret.to_owned()),
-        previous_secret: None,
-        twilio_auth_token: None,
-        signs_as_account: false,
-        next_auth_token: None,
-        ca_certificates: None,
-        client_certificate: None,
-        headers: [].into(),
-    })
+    crate::state::tests::webhook(secret, None)
 }
 
 fn new_sink(description: &str, config: SinkConfig) -> NewSink {
@@ -85,8 +68,6 @@ async fn a_change_is_visible_when_it_is_answered() {
     assert!(updated.revision > created.revision && updated.updated > updated.created);
 
     let sink = catalog.create_sink(tenant, new_sink("hook", webhook(""))).await.unwrap();
-    let SinkConfig::Webhook(made) = &sink.config else { panic!("it was made a webhook") };
-    assert!(made.signing_secret.expose().starts_with("whsec_") && made.signing_secret.expose().len() == 38);
     let change = SinkChange {
         sink: new_sink("new hook", webhook("whsec_other")),
         expected_revision: Some(sink.revision),

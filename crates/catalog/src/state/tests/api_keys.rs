@@ -132,10 +132,9 @@ fn a_repeated_request_answers_the_key_or_account_that_the_first_one_made() {
 
 /// The webhook's keys of Twilio's signature: the one of now, and the next one with its time.
 fn tokens(replica: &Replica) -> (Option<String>, Option<(String, u64)>) {
-    let SinkConfig::Webhook(webhook) = &replica.account().sinks[&SINK].config else { panic!("a webhook") };
-    let text = |secret: &Secret| secret.expose().to_owned();
-    let next = webhook.next_auth_token.as_ref().map(|next| (text(&next.secret), next.since.0));
-    (webhook.twilio_auth_token.as_ref().map(text), next)
+    let keys = replica.account().sinks[&SINK].config.account_keys.clone().unwrap();
+    let text = |secret: Secret| secret.expose().to_owned();
+    (keys.current.map(text), keys.next.map(|(secret, since)| (text(secret), since.0)))
 }
 
 fn signing(number: u8) -> KeyRecord {
@@ -145,8 +144,10 @@ fn signing(number: u8) -> KeyRecord {
 #[test]
 fn webhooks_that_sign_as_their_account_follow_its_signing_key() {
     let mut replica = Replica::furnished();
-    let SinkConfig::Webhook(plain) = webhook("whsec_AAAA", None) else { panic!("a webhook") };
-    let config = SinkConfig::Webhook(WebhookConfig { signs_as_account: true, ..plain });
+    let config = SinkConfig {
+        account_keys: Some(fanfare_model::AccountKeys::default()),
+        ..webhook("whsec_AAAA", None)
+    };
     replica.apply(update_sink(config, None)).unwrap();
     assert_eq!(tokens(&replica), (None, None));
     let create = |number| Change::CreateKey { account: ACCOUNT, key: signing(number) };

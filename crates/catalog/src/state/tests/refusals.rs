@@ -136,35 +136,12 @@ fn sinks() {
     let missing = format!("not found: sink {other}");
     let in_use = format!("in use: sink {SINK} by subscription {SUBSCRIPTION}");
     let too_long = described(&"x".repeat(1025), kinesis("arn:aws:kinesis:::stream/a"));
-    let elsewhere = |destination: String| match webhook("whsec_AAAA", None) {
-        SinkConfig::Webhook(config) => {
-            sink(other, SinkConfig::Webhook(WebhookConfig { destination, ..config }))
-        }
-        SinkConfig::Kinesis(_) | SinkConfig::Segment(_) => unreachable!("it was made a webhook"),
-    };
-    let certified = |ca_bytes: usize, chain_bytes: usize, key_bytes: usize| {
-        let SinkConfig::Webhook(mut config) = webhook("whsec_AAAA", None) else {
-            unreachable!("it was made a webhook")
-        };
-        config.ca_certificates = Some("x".repeat(ca_bytes));
-        let (chain, key) = ("x".repeat(chain_bytes), Secret::new("x".repeat(key_bytes)));
-        config.client_certificate = Some(ClientCertificate { chain, key, expires: Timestamp(0) });
-        sink(other, SinkConfig::Webhook(config))
-    };
     check(vec![
-        (certified((32 << 10) + 1, 1, 1), "invalid: sink.webhook.ca_certificates"),
-        (certified(1, (16 << 10) + 1, 1), "invalid: sink.webhook.client_certificate"),
-        (certified(1, 1, (8 << 10) + 1), "invalid: sink.webhook.client_key"),
         (sink(SINK, webhook("whsec_AAAA", None)), &exists),
-        (elsewhere(String::new()), "invalid: sink.webhook.destination"),
-        (elsewhere("x".repeat(2049)), "invalid: sink.webhook.destination"),
-        (sink(other, webhook("", None)), "invalid: sink.webhook.signing_secret"),
-        (sink(other, webhook("whsec_AAAA", Some(""))), "invalid: sink.webhook.twilio_auth_token"),
-        (sink(other, kinesis("")), "invalid: sink.kinesis.arn"),
+        (sink(other, webhook(&"x".repeat(160 << 10), None)), "invalid: sink.webhook"),
         (Change::CreateSink { account: ACCOUNT, id: other, sink: too_long }, "invalid: sink.description"),
         (update_sink(kinesis("arn:aws:kinesis:::stream/a"), None), "invalid: sink.kind"),
         (update_sink(webhook("", None), Some(5)), "stale: sink at 6"),
-        (update_sink(webhook("", None), None), "invalid: sink.webhook.signing_secret"),
         (Change::DeleteSink { account: ACCOUNT, id: other }, &missing),
         (Change::DeleteSink { account: ACCOUNT, id: SINK }, &in_use),
     ]);

@@ -1,4 +1,3 @@
-use fanfare_model::SinkConfig;
 use fanfare_proto::v1::{sink::Kind, *};
 use fanfare_sinks::{Failure, Outcome};
 
@@ -30,12 +29,16 @@ fn kinesis(arn: &str, role_arn: &str) -> Sink {
     }
 }
 
-fn stored_secrets(node: &Node, caller: &Caller, id: &str) -> (String, Option<String>) {
+/// Returns the stored settings of a webhook, including secrets.
+fn stored(node: &Node, caller: &Caller, id: &str) -> WebhookSink {
     let view = node.catalog.view();
     let sink = &view.account(caller.tenant.account()).unwrap().sinks[&id.parse().unwrap()];
-    let SinkConfig::Webhook(webhook) = &sink.config else { panic!("{sink:?}") };
-    let token = webhook.twilio_auth_token.as_ref().map(|token| token.expose().to_owned());
-    (webhook.signing_secret.expose().to_owned(), token)
+    of_webhook(&Sink { kind: fanfare_sinks::settings::decode(&sink.config).ok(), ..Sink::default() })
+}
+
+fn stored_secrets(node: &Node, caller: &Caller, id: &str) -> (String, Option<String>) {
+    let webhook = stored(node, caller, id);
+    (webhook.signing_secret, webhook.twilio_auth_token)
 }
 
 fn seconds(seconds: i64) -> Option<prost_types::Duration> {
@@ -155,12 +158,7 @@ async fn key_of_a_certificate_is_kept_hidden_and_goes_with_it() {
         (webhook.client_certificate, webhook.client_key) = (one.0.clone(), Some(one.1.clone()));
     });
     let created = caller.sink(given).await.unwrap();
-    let key = || {
-        let view = node.catalog.view();
-        let sink = &view.account(caller.tenant.account()).unwrap().sinks[&created.id.parse().unwrap()];
-        let SinkConfig::Webhook(webhook) = &sink.config else { panic!("{sink:?}") };
-        webhook.client_certificate.as_ref().map(|certificate| certificate.key.expose().to_owned())
-    };
+    let key = || stored(&node, &caller, &created.id).client_key;
     let update = |sink: Sink, paths: &[&str]| {
         let paths: Vec<_> = paths.iter().map(|path| (*path).to_owned()).collect();
         let update_mask = (!paths.is_empty()).then_some(prost_types::FieldMask { paths });
@@ -209,7 +207,7 @@ async fn delivery_settings_are_kept_changed_by_mask_and_refused_by_field() {
         retry_max: seconds(60),
         attempts_max: 20,
         timeout: seconds(5),
-        profile: 0,
+        profile: DeliveryProfile::Standard.into(),
     };
     let created = caller.sink(Sink { delivery: Some(given), ..with(|_| ()) }).await.unwrap();
     assert_eq!(created.delivery, Some(given));
@@ -224,7 +222,7 @@ async fn delivery_settings_are_kept_changed_by_mask_and_refused_by_field() {
     let one = update(slower, &["delivery.requests_per_second_max"]).await.unwrap().sink.unwrap();
     assert_eq!(one.delivery, Some(DeliverySettings { requests_per_second_max: 5, ..given }));
     let all = update(slower, &["delivery"]).await.unwrap().sink.unwrap();
-    let defaults = DeliverySettings { timeout: seconds(15), ..slower };
+    let defaults = DeliverySettings { timeout: seconds(15), profile: given.profile, ..slower };
     assert_eq!(all.delivery, Some(defaults), "the node decides about the others again");
     let patient = DeliverySettings { timeout: seconds(20), ..DeliverySettings::default() };
     let stream = caller.sink(Sink { delivery: Some(patient), ..kinesis(STREAM, ROLE) }).await.unwrap();
@@ -309,14 +307,6 @@ async fn malformed_ids_and_unknown_ids_have_different_codes() {
     }
 }
 
-/// The stored destination of a webhook.
-fn stored_destination(node: &Node, caller: &Caller, id: &str) -> String {
-    let view = node.catalog.view();
-    let sink = &view.account(caller.tenant.account()).unwrap().sinks[&id.parse().unwrap()];
-    let SinkConfig::Webhook(webhook) = &sink.config else { panic!("{sink:?}") };
-    webhook.destination.clone()
-}
-
 #[tokio::test]
 async fn credentials_in_a_destination_are_masked_and_survive_an_update() {
     const SECRET: &str = "https://user:secret@example.com/hook?token=secret";
@@ -336,7 +326,7 @@ async fn credentials_in_a_destination_are_masked_and_survive_an_update() {
         let update_mask = Some(prost_types::FieldMask { paths });
         let sink = Some(Sink { etag: String::new(), ..got.clone() });
         answer(client.update_sink(UpdateSinkRequest { sink, update_mask })).await.unwrap();
-        assert_eq!(stored_destination(&node, &caller, &id), SECRET);
+        assert_eq!(stored(&node, &caller, &id).destination, SECRET);
     }
     let moved = Sink { id: id.clone(), ..webhook("https://user:***@example.com/moved") };
     let moved = UpdateSinkRequest { sink: Some(moved), update_mask: None };
@@ -425,10 +415,10 @@ async fn values_of_headers_are_never_shown_and_outlast_an_update_without_them() 
         .sink(v1::Sink { kind: Some(v1::sink::Kind::Webhook(webhook)), ..Default::default() })
         .await
         .unwrap();
+    let id = sink.id.clone();
     assert_eq!(of_webhook(&sink).headers, [header("x-api-key", "")]);
     answer(caller.sinks.update_sink(v1::UpdateSinkRequest { sink: Some(sink), update_mask: None }))
         .await
         .unwrap();
-    let stored = serde_json::to_string(&node.catalog.view().accounts).unwrap();
-    assert!(stored.contains(r#""headers":{"x-api-key":"hidden"}"#), "{stored}");
+    assert_eq!(stored(&node, &caller, &id).headers, [header("x-api-key", "hidden")]);
 }

@@ -1,6 +1,5 @@
 //! TLS: whom a sink trusts, and what it shows of itself.
 
-use fanfare_model::{ClientCertificate, SinkConfig};
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustls::{
     RootCertStore, ServerConfig, SupportedProtocolVersion,
@@ -11,7 +10,7 @@ use rustls::{
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
-use crate::{Factory, client_certificate};
+use crate::{Factory, KindSettings};
 
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
@@ -50,12 +49,6 @@ impl Authority {
     }
 }
 
-impl Issued {
-    fn for_sink(&self) -> ClientCertificate {
-        client_certificate(self.certificate.pem(), Secret::new(self.key.serialize_pem())).unwrap()
-    }
-}
-
 /// A receiver at `localhost` that answers every request with 200.
 async fn receiver(
     certificate: &Issued,
@@ -73,15 +66,16 @@ async fn receiver(
     Receiver::start_behind(Some(TlsAcceptor::from(Arc::new(server))), |_| answer_with(200, "")).await
 }
 
-fn trusting(authority: &Authority, receiver: &Receiver) -> WebhookConfig {
+fn trusting(authority: &Authority, receiver: &Receiver) -> WebhookSink {
     let destination = format!("https://localhost:{}/hook", receiver.address().port());
-    WebhookConfig { ca_certificates: Some(authority.certificate.pem()), ..config(&destination) }
+    WebhookSink { ca_certificates: authority.certificate.pem(), ..config(&destination) }
 }
 
 /// One attempt of a sink as the node builds it.
-async fn attempt(config: WebhookConfig) -> Outcome {
+async fn attempt(config: WebhookSink) -> Outcome {
     let factory = Factory::new(EgressPolicy { allow_http: false, ..dev() }, Environment::system());
-    let sink = factory.build(fixture::ACCOUNT, &SinkConfig::Webhook(config)).unwrap();
+    let sink =
+        factory.open(fixture::ACCOUNT, KindSettings::Webhook(config), None, Duration::from_secs(5)).unwrap();
     sink.attempt(vec![fixture::delivery(1)], &fixture::always).await.remove(0)
 }
 
@@ -98,7 +92,7 @@ async fn receiver_is_always_verified_against_the_authorities_of_the_sink() {
         let outcome = attempt(trusting(trusted, &receiver)).await;
         let Some(problem) = problem else {
             assert_eq!(outcome, Outcome::OK);
-            let public = WebhookConfig { ca_certificates: None, ..trusting(trusted, &receiver) };
+            let public = WebhookSink { ca_certificates: String::new(), ..trusting(trusted, &receiver) };
             assert_eq!(
                 why(&attempt(public).await).class,
                 Failure::TLS,
@@ -119,8 +113,9 @@ async fn client_certificate_is_shown_and_its_refusal_is_an_outage_with_a_reason(
     let server = authority.issue("localhost", 2099);
     for version in [&TLS12, &TLS13] {
         let receiver = receiver(&server, version, authority.verifier()).await;
-        let showing = |certificate: Option<&Issued>| WebhookConfig {
-            client_certificate: certificate.map(Issued::for_sink),
+        let showing = |certificate: Option<&Issued>| WebhookSink {
+            client_certificate: certificate.map(|issued| issued.certificate.pem()).unwrap_or_default(),
+            client_key: certificate.map(|issued| issued.key.serialize_pem()),
             ..trusting(&authority, &receiver)
         };
         assert_eq!(attempt(showing(Some(&authority.issue("sink", 2099)))).await, Outcome::OK);
@@ -149,11 +144,17 @@ fn certificates_that_cannot_be_used_name_their_field() {
     let (chain, key) = (one.certificate.pem(), one.key.serialize_pem());
     let other_key = authority.issue("other", 2099).key.serialize_pem();
     let trust = |pem: &str, destination: &str| {
-        let config = WebhookConfig { ca_certificates: Some(pem.to_owned()), ..config(destination) };
-        Webhook::check(&config, &EgressPolicy { allow_http: true, ..EgressPolicy::default() })
+        let config = WebhookSink { ca_certificates: pem.to_owned(), ..config(destination) };
+        config.check(&EgressPolicy { allow_http: true, ..EgressPolicy::default() })
     };
-    let pair =
-        |chain: &str, key: &str| client_certificate(chain.to_owned(), Secret::new(key.to_owned())).map(drop);
+    let pair = |chain: &str, key: &str| {
+        WebhookSink {
+            client_certificate: chain.to_owned(),
+            client_key: Some(key.to_owned()),
+            ..config("https://example.com/")
+        }
+        .check(&EgressPolicy::default())
+    };
     let both = format!("{chain}{key}");
     let no_certificate = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     let encrypted = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
@@ -163,7 +164,8 @@ fn certificates_that_cannot_be_used_name_their_field() {
         (trust(no_certificate, https), "ca_certificates", "cannot be trusted"),
         (trust(&both, https), "ca_certificates", "private key"),
         (trust(&chain, "http://example.com/"), "ca_certificates", "plain http"),
-        (pair("", &key), "client_certificate", "BEGIN CERTIFICATE"),
+        (pair("", &key), "client_certificate", "is required"),
+        (pair("no PEM", &key), "client_certificate", "BEGIN CERTIFICATE"),
         (pair(no_certificate, &key), "client_certificate", "X.509"),
         (pair(&both, &key), "client_certificate", "private key"),
         (pair(&chain, &other_key), "client_key", "not the key of webhook.client_certificate"),
@@ -182,8 +184,8 @@ fn certificates_that_cannot_be_used_name_their_field() {
 #[tokio::test]
 async fn silent_tls_server_times_out() {
     let (address, _serving) = raw_server(b"", End::Wait).await;
-    let destination = WebhookConfig { timeout_ms: 200, ..config(&format!("https://{address}/")) };
-    let outcome = attempt_one(&sink(&destination)).await;
+    let destination = config(&format!("https://{address}/"));
+    let outcome = attempt_one(&timed_sink(&destination, 200)).await;
     assert!(matches!(outcome, Outcome::SinkDown { .. }));
     assert_eq!(why(&outcome).class, Failure::CONNECT);
 }

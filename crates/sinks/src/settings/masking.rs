@@ -1,10 +1,10 @@
-//! Destinations as answers show them: credentials that stand in the URL are masked.
+//! Masks the credentials in a URL.
 
 const MASK: &str = "***";
 
 /// `url` with the mask in place of its password, or of its user if there is no password, and of the value of each
 /// query parameter. The same for the same URL.
-pub(crate) fn masked(url: &str) -> String {
+pub(super) fn masked(url: &str) -> String {
     let (rest, fragment) = split(url, '#');
     let (rest, query) = split(rest, '?');
     let mut shown = with_masked_user_info(rest);
@@ -20,7 +20,7 @@ pub(crate) fn masked(url: &str) -> String {
 }
 
 /// True if `url` holds the mask where a credential would stand.
-pub(crate) fn is_masked(url: &str) -> bool {
+pub(super) fn is_masked(url: &str) -> bool {
     url.contains(MASK) && masked(url) == url
 }
 
