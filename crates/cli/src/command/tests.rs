@@ -44,7 +44,7 @@ fn documented_command_lines_are_understood() {
         "subscription seek DF1 --from earliest",
         "schema version list Acme.B",
         "schema get Acme.B --version 2",
-        "sink create webhook --url https://x.test/hook --batch --batch-events-max 10 --method put --timeout 500ms",
+        "sink create webhook --url https://x.test/hook --batch --max-batch-events 10 --method put --timeout 500ms",
         "sink create kinesis --arn arn:aws:kinesis:eu-west-1:1:stream/x --role-arn r --external-id e",
         "sink list --output json",
         "sink update DG1 --url https://new.test/ --signing-secret whsec_x --batch false",

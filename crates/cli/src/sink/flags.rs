@@ -314,7 +314,7 @@ mod tests {
             assert_eq!(paths, [format!("{kind}.endpoint_override")]);
         }
         for argument in
-            ["--endpoint=https://example.com", "--method=patch", "--timeout=5", "--attempts-max=-1"]
+            ["--endpoint=https://example.com", "--method=patch", "--timeout=5", "--max-attempts=-1"]
         {
             let failure = update("webhook", &[argument]).await.unwrap_err();
             assert!(failure.summary().contains(argument.split_once('=').unwrap().0), "{argument}");
