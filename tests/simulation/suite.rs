@@ -101,7 +101,7 @@ mod long {
         (Bug::ResumeSkipsOne, 0, "of the same key"),
         (Bug::LetterForgotten, 14, "of the same key"),
         (Bug::AgeByWallClock, 49, "up for no reason"),
-        (Bug::SyncErrorRetried, 20, "frame of another segment or epoch"),
+        (Bug::SyncErrorRetried, 20, "frame belongs to another segment or epoch"),
         (Bug::ZeroesServed, 22, "malformed command"),
     ];
 

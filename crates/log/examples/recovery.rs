@@ -1,7 +1,7 @@
-//! How long a data directory takes to open after an unclean stop.
+//! Measures how long it takes to open a data directory after an unclean shutdown.
 //!
-//! `cargo run --release -p fanfare-log --example recovery -- DIRECTORY [GIB] [PAYLOAD_BYTES]` fills twelve logs, ends
-//! without closing them, and opens them with cold and with warm files, one after the other and all at once.
+//! `cargo run --release -p fanfare-log --example recovery -- DIRECTORY [GIB] [PAYLOAD_BYTES]` fills twelve logs and
+//! exits without closing them. It then opens them with a cold and a warm page cache, sequentially and concurrently.
 use std::{
     env,
     error::Error,
@@ -27,7 +27,8 @@ const FILL: &str = "fill";
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = env::args().collect();
     let text = |place: usize, default: &str| arguments.get(place).map_or(default, String::as_str).to_owned();
-    let directory = arguments.get(1).ok_or("name a directory that may be filled and deleted")?;
+    let directory =
+        arguments.get(1).ok_or("missing first argument: a scratch directory for the test data")?;
     let (gib, payload_bytes) = (text(2, "4").parse::<usize>()?, text(3, "1048576").parse::<usize>()?);
     let data = Path::new(directory).join("recovery");
     if arguments.get(4).is_some_and(|argument| argument == FILL) {
@@ -38,13 +39,15 @@ fn main() -> Result<(), Box<dyn Error>> {
         .args([directory.as_str(), &gib_text, &payload_text, FILL])
         .status()?;
     println!("filled {gib} GiB in frames of {payload_bytes} bytes: {filled}");
-    for (name, warm, at_once) in
-        [("cold, in turn", false, false), ("warm, in turn", true, false), ("cold, at once", false, true)]
-    {
+    for (name, warm, concurrently) in [
+        ("cold, sequential", false, false),
+        ("warm, sequential", true, false),
+        ("cold, concurrent", false, true),
+    ] {
         if !warm {
-            forget(&data)?;
+            drop_page_cache(&data)?;
         }
-        println!("{name}: {:.2} s", open_all(&data, at_once)?.as_secs_f64());
+        println!("{name}: {:.2} s", open_all(&data, concurrently)?.as_secs_f64());
     }
     fs::remove_dir_all(&data)?;
     Ok(())
@@ -76,7 +79,7 @@ fn open_log(store: &Store, number: u64) -> Result<Log, OpenError> {
     )
 }
 
-/// Ends the process, and the store uncleanly.
+/// Fills the logs and exits the process without closing the store.
 fn fill(data: &Path, bytes: usize, payload_bytes: usize) -> Result<(), Box<dyn Error>> {
     let store = open(data)?;
     let logs: Vec<Log> = (0..LOGS).map(|number| open_log(&store, number)).collect::<Result<_, _>>()?;
@@ -95,8 +98,8 @@ fn fill(data: &Path, bytes: usize, payload_bytes: usize) -> Result<(), Box<dyn E
                 payload: Payload::new(vec![payload.clone()]),
             };
             let done = done.clone();
-            let told = Box::new(move |result| done.send(result).expect("the writer waits"));
-            log.append((first..first + frames_per_round).map(frame).collect(), told);
+            let on_durable = Box::new(move |result| done.send(result).expect("the writer waits"));
+            log.append((first..first + frames_per_round).map(frame).collect(), on_durable);
         }
         for _ in &logs {
             durable.recv()??;
@@ -105,7 +108,7 @@ fn fill(data: &Path, bytes: usize, payload_bytes: usize) -> Result<(), Box<dyn E
     exit(0);
 }
 
-fn forget(data: &Path) -> Result<(), Box<dyn Error>> {
+fn drop_page_cache(data: &Path) -> Result<(), Box<dyn Error>> {
     for log in fs::read_dir(data.join("logs"))? {
         for file in fs::read_dir(log?.path())? {
             let file = DiskFileSystem.open(&file?.path())?;
@@ -115,10 +118,10 @@ fn forget(data: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn open_all(data: &Path, at_once: bool) -> Result<Duration, Box<dyn Error>> {
+fn open_all(data: &Path, concurrently: bool) -> Result<Duration, Box<dyn Error>> {
     let before = Instant::now();
     let store = open(data)?;
-    if at_once {
+    if concurrently {
         let opened = (0..LOGS).map(|number| (store.clone(), number));
         let threads: Vec<_> =
             opened.map(|(store, number)| thread::spawn(move || open_log(&store, number).map(drop))).collect();
@@ -131,7 +134,7 @@ fn open_all(data: &Path, at_once: bool) -> Result<Duration, Box<dyn Error>> {
         }
     }
     let took = before.elapsed();
-    // Without closing: the next opening finds an unclean stop as well.
+    // Do not close the store, so that the next run also recovers from an unclean shutdown.
     drop(store);
     Ok(took)
 }

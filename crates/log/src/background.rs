@@ -1,5 +1,5 @@
-//! Work on files that nobody waits for, done by a worker of its own: dropping written pages from the page cache,
-//! writing index files, recycling freed segments, preallocating the next ones. Adding a job never blocks.
+//! The queue of background file operations: evicting written pages from the page cache, writing index files, recycling
+//! freed segments and preallocating new ones. Adding a job never blocks.
 
 pub(crate) mod worker;
 
@@ -17,17 +17,18 @@ use crate::{
     segment::preallocated::PreallocatedSegment, written::WrittenRange,
 };
 
-/// Jobs that may wait before new ones that can be left out are left out.
+/// The queue length at which optional jobs are dropped.
 const WAITING_MAX: usize = 64;
 
 pub(crate) enum BackgroundJob {
     DropCached(WrittenRange),
-    /// The index is not synced: a lost or torn one is rebuilt.
+    /// Writes an index file without syncing it. A lost or torn index is rebuilt.
     WriteIndex {
         path: PathBuf,
         content: Vec<u8>,
     },
-    /// The segment was freed: the journal says so durably, so its files may go at any time and in any order.
+    /// Recycles a freed segment. The journal already records the removal durably, so the files can be deleted at any
+    /// time and in any order.
     Recycle {
         segment: Spare,
         indexes: Vec<PathBuf>,
@@ -45,13 +46,13 @@ pub(crate) enum BackgroundJob {
 }
 
 impl BackgroundJob {
-    /// True if leaving the job out loses nothing but time or memory.
+    /// Returns whether skipping the job costs only time or memory.
     fn is_optional(&self) -> bool {
         matches!(self, Self::DropCached(_) | Self::WriteIndex { .. })
     }
 }
 
-/// Jobs in the order in which they were added, but for preallocation, which goes first: the flusher waits for it.
+/// A FIFO queue of jobs. Preallocation jobs go to the front because the flusher may be waiting for them.
 #[derive(Default)]
 pub(crate) struct BackgroundQueue {
     waiting: Mutex<Waiting>,
@@ -72,23 +73,23 @@ pub(crate) enum NextJob {
 
 impl BackgroundQueue {
     pub(crate) fn start(&self, worker: WorkerHandle) {
-        assert!(self.worker.set(worker).is_ok(), "one worker serves a queue");
+        assert!(self.worker.set(worker).is_ok(), "the background worker was started twice");
     }
 
     pub(crate) fn worker(&self) -> Option<&WorkerHandle> {
         self.worker.get()
     }
 
-    /// True while a job that can be left out would be taken.
-    pub(crate) fn has_room(&self) -> bool {
+    /// Returns whether an optional job would be accepted.
+    pub(crate) fn has_capacity(&self) -> bool {
         self.waiting.lock().jobs.len() < WAITING_MAX
     }
 
-    /// Never blocks. Jobs that free or make segments are always taken: there is at most one for each segment. The
-    /// others are left out while too many wait.
+    /// Queues a job without blocking. Optional jobs are dropped if the queue is full. Jobs that free or create segments
+    /// are always accepted, because there is at most one per segment.
     pub(crate) fn add(&self, job: BackgroundJob) {
         let mut waiting = self.waiting.lock();
-        assert!(!waiting.is_stopped, "invariant violation: a background job after the flusher has ended");
+        assert!(!waiting.is_stopped, "invariant violation: background job added after the flusher stopped");
         if job.is_optional() && waiting.jobs.len() >= WAITING_MAX {
             return;
         }
@@ -100,7 +101,7 @@ impl BackgroundQueue {
         self.notify();
     }
 
-    /// The worker ends after the jobs that were added before. Only the flusher adds jobs, so only it calls this.
+    /// Stops the worker once the queued jobs are done. Called by the flusher, which is the only source of jobs.
     pub(crate) fn stop(&self) {
         self.waiting.lock().is_stopped = true;
         self.notify();

@@ -1,15 +1,11 @@
-//! Conversions between the widths of integers in files and in memory.
+//! Conversions between on-disk and in-memory integer widths.
 
-/// # Panics
-/// On machines of less than 64 bits, which the log does not run on.
+/// Converts to `usize`. Can panic only on targets narrower than 64 bits, which are not supported.
 pub(crate) fn to_usize(value: u64) -> usize {
-    usize::try_from(value).expect("the log runs on 64-bit machines")
+    usize::try_from(value).expect("the log requires a 64-bit target")
 }
 
-/// For lengths that the writer itself has bounded.
-///
-/// # Panics
-/// From 4 GiB on.
+/// Converts a length that the writer has already bounded. Panics at 4 GiB or more.
 pub(crate) fn to_u32(value: usize) -> u32 {
     u32::try_from(value).expect("bounded below 4 GiB by the writer")
 }

@@ -1,18 +1,20 @@
-//! Failures of the log: a disk that failed (final), a directory that cannot be opened, a read that cannot be served.
+//! Error types for fatal disk failures, for opening a store or log, and for reads.
 use std::{io, path::Path};
 
 use rustix::io::Errno;
 
-/// A failed write or sync, final for the whole store: nothing is retried. After a failed sync the kernel may call lost
-/// pages clean, so a second sync that succeeds proves nothing.
+/// A failed write or sync, which permanently fails the whole store.
+///
+/// Nothing is retried. After a failed sync, the kernel may mark the lost pages as clean, so a later successful sync
+/// does not mean that the data is durable.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{operation} {path}: {message}")]
+#[error("cannot {operation} {path}: {message}")]
 pub struct Fatal {
     pub operation: &'static str,
     pub path: String,
     pub message: String,
     pub disk_full: bool,
-    /// The process, or the system, may not open another file. The disk is not at fault.
+    /// Whether the process or the system ran out of file descriptors. This is not a disk failure.
     pub files_exhausted: bool,
 }
 
@@ -29,7 +31,7 @@ impl Fatal {
         }
     }
 
-    /// The files of the log in `dir` cannot be read, which `operation` needs.
+    /// Returns the error for an `operation` that failed because the log in `dir` could not be read.
     pub(crate) fn unreadable(operation: &'static str, dir: &Path, error: &ReadError) -> Self {
         let path = dir.display().to_string();
         Self { operation, path, message: error.to_string(), disk_full: false, files_exhausted: false }
@@ -47,7 +49,7 @@ impl Fatal {
     }
 }
 
-/// True if a file could not be opened because the process or the system has no descriptor left.
+/// Returns whether `error` means that the process or the system ran out of file descriptors.
 pub(crate) fn is_files_exhausted(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
@@ -61,7 +63,8 @@ pub enum OpenError {
         path: String,
         at: u64,
         what: String,
-        /// Offsets `first_offset..end_offset` are affected; equal if no events are known to be.
+        /// The affected offsets are `first_offset..end_offset`. The range is empty if no events are known to be
+        /// affected.
         first_offset: u64,
         end_offset: u64,
     },
@@ -71,7 +74,9 @@ pub enum OpenError {
          Fanfare version that wrote the directory, or use a new, empty data directory. No data was modified"
     )]
     UnsupportedFormat { path: String, found: u32, supported: u32 },
-    #[error("{path} was written by a newer format, version {version}")]
+    #[error(
+        "{path} has format version {version}, which this binary does not support. Run a newer Fanfare version"
+    )]
     Newer { path: String, version: u32 },
     #[error("log {name} belongs to replica {recorded}, not {asked}")]
     OtherReplica { name: String, recorded: u64, asked: u64 },
@@ -80,7 +85,7 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Corruption of a file that holds no events.
+    /// Returns a corruption error for a file that holds no events.
     pub(crate) fn corrupt(path: &Path, at: u64, what: &str) -> Self {
         Self::Corrupt {
             path: path.display().to_string(),
@@ -98,7 +103,7 @@ pub enum ReadError {
     Purged { index: u64, purged: u64 },
     #[error("{path} is corrupt at byte {at}: {what}")]
     Corrupt { path: String, at: u64, what: String },
-    #[error("read {path}: {message}")]
+    #[error("cannot read {path}: {message}")]
     Io { path: String, message: String },
 }
 

@@ -1,6 +1,8 @@
-//! The one worker that writes a data directory. A round takes queued requests, writes them, syncs every dirty file at
-//! the same time, and only then calls back, in the order of submission. After the first failed write or sync the
-//! flusher writes nothing any more and fails every request.
+//! The single worker that writes to a data directory.
+//!
+//! Each round takes queued requests, writes them, syncs all dirty files concurrently, and only then invokes the
+//! callbacks in submission order. After the first failed write or sync, the flusher stops writing and fails every
+//! request.
 
 pub(crate) mod page_cache;
 pub(crate) mod queue;
@@ -33,37 +35,37 @@ use crate::{
     written::DirtyFile,
 };
 
-/// A synced end is durable after this time at the latest.
+/// The maximum delay before a sync mark becomes durable.
 const MARK_SYNC_DELAY: Duration = Duration::from_millis(100);
-/// A synced end is written, and so outlives the process, after this time at the latest.
+/// The maximum delay before a sync mark is written, after which it survives a process crash.
 const MARK_WRITE_DELAY: Duration = Duration::from_millis(10);
 
 const FLUSHED_CHECK_MIN: usize = 1024;
 
 pub(crate) struct Flusher {
     store: Arc<StoreShared>,
-    /// By id of the log.
+    /// Keyed by log ID.
     writers: BTreeMap<u32, SegmentWriter>,
     buffer: WriteBuffer,
     syncers: Syncers,
     page_cache: PageCache,
-    /// Files that a planted bug leaves to the next round; none otherwise.
+    /// Files whose sync a planted bug defers to the next round. Otherwise empty.
     unsynced: Vec<DirtyFile>,
-    /// Logs of the round whose callbacks have been or are about to be called.
+    /// The logs that were appended to in the current round.
     appended: Vec<Arc<LogShared>>,
-    /// When the journal must be synced at the latest, by the monotonic clock.
+    /// The monotonic time by which the journal must be synced.
     mark_sync_deadline: Option<Duration>,
-    /// When the noted ends must be written at the latest, by the monotonic clock.
+    /// The monotonic time by which pending sync marks must be written.
     mark_write_deadline: Option<Duration>,
-    /// Last index of each flushed round of a log, oldest first, for eviction from the tail caches.
+    /// The last index that each round flushed to each log, oldest first. Determines the tail cache eviction order.
     flushed: VecDeque<(Arc<LogShared>, u64)>,
-    /// At this length `flushed` is rid of frames that were purged or truncated since.
+    /// The length at which `flushed` is next pruned of entries for purged or truncated frames.
     flushed_check: usize,
 }
 
 impl Worker for Flusher {
     fn run_round(&mut self) -> Next {
-        // While one round is synced the next one gathers: the slower the disk, the more appends share a sync.
+        // Group commit: requests accumulate during a sync, so the slower the disk, the more appends share one sync.
         let Batch { requests, bytes } = self.store.queue.take();
         self.serve(requests);
         let now = self.now();
@@ -71,12 +73,13 @@ impl Worker for Flusher {
         if is_due(self.mark_sync_deadline, now) {
             self.record_fatal(Self::sync_journal);
         } else if is_due(self.mark_write_deadline, now) {
-            // Between two rounds: the callers of the last one have been answered, those of the next one wait 2 us.
+            // Write the marks between rounds. The last round is already acknowledged, and the next is delayed by about
+            // 2 µs.
             self.record_fatal(Self::write_marks);
         }
         match after {
             AfterRound::TakeMore => Next::Now,
-            // The marks of a failed store are never written, so their deadlines would stay due for ever.
+            // A failed store never writes its marks, so waiting for their deadlines would spin.
             AfterRound::Wait if self.store.fatal.get().is_some() => Next::Notified,
             AfterRound::Wait => match self.mark_write_deadline.or(self.mark_sync_deadline) {
                 Some(deadline) => Next::Within(deadline.saturating_sub(now)),
@@ -123,7 +126,7 @@ impl Flusher {
         }
     }
 
-    /// Serves the requests in order. Neighbours that one sync makes durable are served together.
+    /// Processes the requests in order, grouping adjacent requests that can share a sync.
     fn serve(&mut self, requests: Vec<Request>) {
         let mut requests = requests.into_iter().peekable();
         while let Some(first) = requests.next() {
@@ -138,12 +141,12 @@ impl Flusher {
             if let Err(fatal) = &result {
                 self.store.fatal.set(fatal.clone());
             }
-            // In the order of submission, and before the next group is begun: raft takes the callbacks of one log as one
-            // sequence.
+            // Invoke the callbacks in submission order and before starting the next group. Raft requires each log's
+            // callbacks to arrive in order.
             for request in group {
                 (request.on_durable)(result.clone());
             }
-            self.make_room();
+            self.trim_caches();
         }
     }
 
@@ -180,7 +183,7 @@ impl Flusher {
             Work::Release(on_released) => {
                 let on_released = on_released.take().expect("a log is released once");
                 self.writers.remove(&log.id);
-                // Behind the jobs that the log has left, which make and write files in its directory.
+                // Queue this after the log's pending background jobs, which create and write files in its directory.
                 self.store.background.add(BackgroundJob::Release { log: log.clone(), on_released });
                 Ok(())
             }
@@ -193,7 +196,7 @@ impl Flusher {
     }
 
     fn append(&mut self, group: &[Request]) -> Result<(), Fatal> {
-        // One log after the other, so that one buffer serves all of them.
+        // Write one log at a time so that all logs can share one buffer.
         let mut by_log: BTreeMap<u32, (&Arc<LogShared>, Vec<&[Frame]>)> = BTreeMap::new();
         for request in group {
             if let Work::Append(frames) = &request.work {
@@ -207,8 +210,8 @@ impl Flusher {
         if planted(Bug::AckBeforeSync) {
             self.unsynced = std::mem::take(&mut dirty);
         }
-        // Nothing is published or answered between the first write and the end of all syncs: a crash in between loses
-        // frames that nobody was told about.
+        // Publish and acknowledge nothing until all syncs have finished, so that a crash loses only unacknowledged
+        // frames.
         self.sync(dirty)?;
         let mut marks: Vec<(u32, SyncMark)> = Vec::new();
         for (id, (log, _)) in by_log {
@@ -216,8 +219,8 @@ impl Flusher {
             marks.extend(log.mark().map(|mark| (id, mark)));
             self.appended.push(log.clone());
         }
-        // A mark is noted after the sync of its frames, never before. Without the mark, damage of acknowledged frames
-        // would be taken for a torn tail.
+        // Update a sync mark only after its frames are synced. Without the mark, recovery would mistake corruption of
+        // acknowledged frames for a torn tail.
         self.store.journal.lock().note_synced_ends(&marks);
         let now = self.now();
         self.mark_write_deadline.get_or_insert(now + MARK_WRITE_DELAY);
@@ -225,7 +228,7 @@ impl Flusher {
         Ok(())
     }
 
-    /// Writes the frames of one log; returns the file that must be synced.
+    /// Writes one log's frames and returns the file that needs to be synced.
     fn write(&mut self, log: &LogShared, appends: &[&[Frame]]) -> Result<Option<DirtyFile>, Fatal> {
         let writer = self.writers.get_mut(&log.id).expect("a log is opened before it is used");
         assert_eq!(self.buffer.bytes(), 0, "invariant violation: the buffer holds frames of another log");
@@ -238,17 +241,17 @@ impl Flusher {
         Ok(writer.take_dirty())
     }
 
-    /// Syncs the files, and the journal with them if that is due.
+    /// Syncs the files, together with the journal if its sync is due.
     fn sync(&mut self, mut dirty: Vec<DirtyFile>) -> Result<(), Fatal> {
-        // Under load every round is followed by another one, and a sync of the journal alone would delay each: it shares
-        // the round's syncs, which run at the same time.
+        // Under load, rounds run back to back, and a separate journal sync would delay the next one. Run it
+        // concurrently with this round's syncs instead.
         let is_due = is_due(self.mark_sync_deadline, self.now());
         let journal = is_due.then(|| self.store.journal.lock().pending_sync()).transpose()?;
         let journal = journal.map(|PendingSync { dirty: file, nonce, end_byte }| {
             dirty.push(file);
             (nonce, end_byte)
         });
-        // A failure leaves the noted lengths as they are: what the kernel kept of the writes is unknown.
+        // On failure, do not advance the synced lengths, because it is unknown which writes reached the disk.
         let begun = self.now();
         self.syncers.sync_all(dirty)?;
         self.store.queue.syncs.record(self.now().saturating_sub(begun));
@@ -267,11 +270,11 @@ impl Flusher {
             facts.vote = Some(vote.clone());
             journal.record_facts(facts)?;
         }
-        // One sync for all of them, before any is answered: a vote that a crash takes back could be given to another
-        // candidate of the same term.
+        // Sync before acknowledging any of the votes. If a crash lost a vote, the replica could vote for another
+        // candidate in the same term.
         journal.sync()?;
         drop(journal);
-        // After the sync: a vote that is read back has been granted for good.
+        // Publish the votes only after the sync, so that readers see only durable votes.
         for request in group {
             if let Work::Vote(vote) = &request.work {
                 request.log.set_vote(vote);
@@ -286,20 +289,20 @@ impl Flusher {
         self.mark_sync_deadline.get_or_insert(now + MARK_SYNC_DELAY);
     }
 
-    /// Proves to a later start that the journal was synced, lest damage to its end be taken for a torn tail.
+    /// Syncs and confirms the journal, so that recovery does not mistake corruption at its end for a torn tail.
     fn sync_journal(&mut self) -> Result<(), Fatal> {
         (self.mark_sync_deadline, self.mark_write_deadline) = (None, None);
         self.store.journal.lock().confirm()
     }
 
-    /// Without a sync: a process that is killed leaves what it wrote, and a power loss is up to the next sync.
+    /// Writes the sync marks without syncing. They survive a process crash, but not a power loss before the next sync.
     fn write_marks(&mut self) -> Result<(), Fatal> {
         self.mark_write_deadline = None;
         self.store.journal.lock().record_synced_ends()
     }
 
-    /// Gives memory back, the log's own and the system's, once the callers of the round have been answered.
-    fn make_room(&mut self) {
+    /// Trims the tail caches and the page cache. Called after the round's callbacks.
+    fn trim_caches(&mut self) {
         for log in self.appended.drain(..) {
             if let Some(writer) = self.writers.get_mut(&log.id) {
                 writer.take_written().into_iter().for_each(|range| self.page_cache.add(range));
@@ -307,7 +310,7 @@ impl Flusher {
             let last = log.last_written();
             self.flushed.push_back((log, last));
         }
-        while self.store.background.has_room()
+        while self.store.background.has_capacity()
             && let Some(excess) = self.page_cache.take_excess()
         {
             self.store.background.add(BackgroundJob::DropCached(excess));
@@ -327,7 +330,8 @@ impl Flusher {
     }
 }
 
-/// True if one sync makes both durable: appends of all logs, votes of all logs. Truncations and purges go alone.
+/// Returns whether two requests can share a sync. Appends can be grouped across logs, and so can votes. Truncations and
+/// purges are never grouped.
 fn shares_sync(first: &Work, next: &Work) -> bool {
     matches!((first, next), (Work::Append(_), Work::Append(_)) | (Work::Vote(_), Work::Vote(_)))
 }

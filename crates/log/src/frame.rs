@@ -1,9 +1,9 @@
-//! One checksummed unit of a log and its bytes.
+//! Frames, the checksummed units of a log, and their encoding.
 //!
-//! A header of 64 bytes, then the payload. Each header's checksum continues that of the frame before and is seeded with
-//! a nonce that is never used twice. So neither the earlier content of a recycled file nor truncated frames are ever
-//! read as a continuation. A file that is continued after a restart first gets an epoch mark: a header without payload
-//! that brings a fresh nonce.
+//! A frame is a 64-byte header followed by the payload. Each header's checksum is chained to the previous one and
+//! seeded with a unique nonce, so neither the old contents of a recycled file nor truncated frames can pass as a
+//! continuation of the log. Before a file is appended to after a restart, it receives an epoch mark: a header without a
+//! payload that introduces a new nonce.
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -16,7 +16,7 @@ const NONCE_TAG_AT: usize = 56;
 const FLAG_FRAME: u8 = 0;
 const FLAG_EPOCH: u8 = 1;
 
-/// Identity of an entry: the term and leader that proposed it, and its index.
+/// The identity of an entry: the term and leader that proposed it, and its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Position {
     pub term: u64,
@@ -24,7 +24,7 @@ pub struct Position {
     pub index: u64,
 }
 
-/// Bytes in one or more parts, kept as they arrived; concatenated on disk. Equality looks at the bytes alone.
+/// A byte string held in one or more parts, which are concatenated on disk. Equality ignores the part boundaries.
 #[derive(Clone, Debug, Default)]
 pub struct Payload {
     parts: Vec<Bytes>,
@@ -47,7 +47,7 @@ impl Payload {
         self.len() == 0
     }
 
-    /// Shares memory if the range lies within one part, copies otherwise. Panics if out of range.
+    /// Returns the bytes in `range`, copying only if the range spans several parts. Panics if it is out of bounds.
     pub fn slice(&self, range: Range<usize>) -> Bytes {
         assert!(
             range.start <= range.end && range.end <= self.len(),
@@ -77,7 +77,7 @@ impl PartialEq for Payload {
 }
 impl Eq for Payload {}
 
-/// A frame as its caller appends it. The log does not interpret `kind`.
+/// A frame to append. The log does not interpret `kind`.
 #[derive(Clone, Debug)]
 pub struct NewFrame {
     pub kind: u8,
@@ -87,7 +87,7 @@ pub struct NewFrame {
     pub payload: Payload,
 }
 
-/// Header of a stored frame: `base_offset` is the sum of the counts of all frames before it.
+/// The header of a stored frame. `base_offset` is the sum of the counts of all preceding frames.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
     pub kind: u8,
@@ -99,20 +99,20 @@ pub struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// Offset of the event behind the frame's last one. Saturates: a frame from a peer may claim any place, and is refused
-    /// for it where it is appended or applied, with [`FrameHeader::has_offsets`].
+    /// Returns the offset after the frame's last event. Saturates, because a frame from a peer can contain any offset.
+    /// Such frames are rejected with [`FrameHeader::has_offsets`] when they are appended or applied.
     #[must_use]
     pub fn end_offset(&self) -> u64 {
         self.base_offset.saturating_add(u64::from(self.count))
     }
 
-    /// True if there are as many offsets from the frame's first one on as the frame takes.
+    /// Returns whether the frame's offset range fits in a `u64`.
     #[must_use]
     pub fn has_offsets(&self) -> bool {
         self.base_offset.checked_add(u64::from(self.count)).is_some()
     }
 
-    /// Header and payload on disk.
+    /// Returns the size of the header and payload on disk.
     pub(crate) fn disk_bytes(&self) -> u64 {
         HEADER_BYTES as u64 + u64::from(self.payload_bytes)
     }
@@ -124,7 +124,7 @@ pub struct Frame {
     pub payload: Payload,
 }
 
-/// Chain value that the checksum of the next header continues.
+/// The checksum chain state that the next header continues from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) nonce: u64,
@@ -151,7 +151,7 @@ pub(crate) enum Parsed {
     Epoch { link: Link },
 }
 
-/// Appends header and payload to `out`; returns what the next header continues.
+/// Appends the header and payload to `out` and returns the link for the next header.
 pub(crate) fn encode(frame: &Frame, link: Link, out: &mut WriteBuffer) -> Link {
     let mut payload_crc = crc32fast::Hasher::new();
     for part in frame.payload.parts() {
@@ -165,11 +165,11 @@ pub(crate) fn encode(frame: &Frame, link: Link, out: &mut WriteBuffer) -> Link {
     next
 }
 
-/// Appends an epoch mark: from here on the frames are sealed with `nonce`.
+/// Appends an epoch mark. Subsequent frames are checksummed with `nonce`.
 pub(crate) fn encode_epoch(nonce: u64, link: Link, out: &mut WriteBuffer) -> Link {
     let position = Position { term: nonce, leader: 0, index: 0 };
     let header = FrameHeader { kind: 0, position, base_offset: 0, count: 0, time_ms: 0, payload_bytes: 0 };
-    // Sealed with the old nonce, so that a scan which comes from the frames before believes the new one.
+    // Checksum the mark with the old nonce, so that a scan from the preceding frames can verify the new one.
     let next = seal_header(header_bytes(&header, FLAG_EPOCH, 0), link, out);
     Link { nonce, chain: next.chain }
 }
@@ -192,19 +192,19 @@ fn seal_header(mut bytes: Vec<u8>, link: Link, out: &mut WriteBuffer) -> Link {
 }
 
 pub(crate) fn parse(bytes: &[u8; HEADER_BYTES], link: Link) -> Result<Parsed, &'static str> {
-    let (sealed, chain) = bytes.split_last_chunk::<4>().ok_or("frame header cut short")?;
+    let (sealed, chain) = bytes.split_last_chunk::<4>().ok_or("frame header is incomplete")?;
     let chain = u32::from_le_bytes(*chain);
-    // The tag tells the usual end of a recycled file from damage; the checksum below proves the whole nonce.
+    // The tag distinguishes the stale contents of a recycled file from corruption. The checksum covers the full nonce.
     if sealed[NONCE_TAG_AT..] != link.nonce_tag() {
-        return Err("frame of another segment or epoch");
+        return Err("frame belongs to another segment or epoch");
     }
     if chain != link.checksum(sealed) {
-        return Err("frame header checksum differs");
+        return Err("frame header checksum mismatch");
     }
-    read_header(sealed, Link { nonce: link.nonce, chain }).map_err(|_| "frame header of an unknown kind")
+    read_header(sealed, Link { nonce: link.nonce, chain }).map_err(|_| "unknown frame header type")
 }
 
-/// A header that carries the nonce, whatever it continues; to be believed only with further proof.
+/// Parses a header with the given nonce without checking the checksum chain. The caller must verify it some other way.
 pub(crate) fn parse_unlinked(bytes: &[u8], nonce: u64) -> Option<Parsed> {
     let (sealed, chain) = bytes.first_chunk::<HEADER_BYTES>()?.split_last_chunk::<4>()?;
     let link = Link { nonce, chain: u32::from_le_bytes(*chain) };
@@ -214,7 +214,7 @@ pub(crate) fn parse_unlinked(bytes: &[u8], nonce: u64) -> Option<Parsed> {
     read_header(sealed, link).ok()
 }
 
-/// True if `bytes` hold what looks like a header that carries the nonce, whole or not.
+/// Returns whether `bytes` appear to contain a complete or partial header with the given nonce.
 pub(crate) fn holds_nonce(bytes: &[u8], nonce: u64) -> bool {
     let tag = Link { nonce, chain: 0 }.nonce_tag();
     bytes.get(NONCE_TAG_AT..).is_some_and(|tags| tags.windows(tag.len()).any(|found| found == tag))
@@ -238,7 +238,7 @@ fn read_header(sealed: &[u8], link: Link) -> Result<Parsed, Malformed> {
     }
 }
 
-/// Gives a new frame its place. Panics on a payload of 4 GiB, which admission rules out.
+/// Assigns a base offset to a new frame. Panics if the payload is 4 GiB or more, which admission control prevents.
 pub(crate) fn place(frame: NewFrame, base_offset: u64) -> Frame {
     let NewFrame { kind, position, count, time_ms, payload } = frame;
     let payload_bytes = to_u32(payload.len());

@@ -1,5 +1,5 @@
-//! The seam under the log: files, directories and their durability. The machine's own disk, or one in memory
-//! that knows what a crash would leave.
+//! The file system abstraction used by the log, implemented by the real disk and by an in-memory file system that
+//! simulates crashes.
 mod descriptors;
 mod disk;
 pub mod memory;
@@ -14,50 +14,49 @@ use std::{
 pub use disk::DiskFileSystem;
 pub use memory::MemoryFileSystem;
 
-/// Held as long as the directory is in use; released when dropped.
+/// A lock on a directory, released on drop.
 pub type DirectoryLock = Box<dyn Send + Sync>;
 
-/// An open file. Stays readable after its name is gone.
+/// An open file. It stays readable after it is unlinked.
 pub trait File: Send + Sync {
-    /// Reads up to `buffer.len()` bytes; fewer only at the end of the file.
+    /// Fills `buffer` and returns the number of bytes read, which is smaller only at the end of the file.
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize>;
-    /// Writes all of `bytes`, growing the file where needed. Not durable before `sync`.
+    /// Writes all of `bytes`, extending the file if necessary. The data is not durable until `sync` returns.
     fn write_all_at(&self, bytes: &[u8], at: u64) -> io::Result<()>;
-    /// The same with all `parts`, one behind the other.
+    /// Like `write_all_at`, but writes the concatenation of `parts`.
     fn write_parts_at(&self, parts: &[IoSlice<'_>], at: u64) -> io::Result<()>;
-    /// Makes content and length durable.
+    /// Makes the file's contents and length durable.
     fn sync(&self) -> io::Result<()>;
     fn length(&self) -> io::Result<u64>;
-    /// Advice to forget what memory holds of whole pages of `range`. What is not synced stays.
+    /// Advises the kernel to evict the whole pages within `range` from the page cache. Unsynced pages are kept.
     fn drop_cached(&self, range: Range<u64>) -> io::Result<()>;
 }
 
-/// The unit in which files are held in memory. Writing a part of one that is on disk and not in memory reads it
-/// first.
+/// The page size of the page cache. A partial write to a page that is on disk but not cached must read it first.
 pub(crate) const PAGE_BYTES: u64 = 4096;
 
-/// Names become durable by `sync_dir` of the directory that holds them, contents by `File::sync`.
+/// A file system. `sync_dir` makes directory entries durable, and `File::sync` makes file contents durable.
 pub trait FileSystem: Send + Sync {
-    /// A new file, open for reading and writing. An existing one of that name loses its content.
+    /// Creates a file for reading and writing, truncating it if it exists.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
-    /// An existing file, open for reading and writing.
+    /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
-    /// Replaces `to` if it exists.
+    /// Renames `from`, replacing `to` if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Another name of the same file; `to` does not exist.
+    /// Creates a hard link. `to` must not exist.
     fn link(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Creates the directory and its parents; fine if it exists.
+    /// Creates the directory and its parents. Succeeds if it already exists.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
-    /// Names of the files and directories in `dir`, sorted.
+    /// Returns the sorted names of the files and directories in `dir`.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// None if another holder has it.
+    /// Acquires an exclusive lock, or returns `None` if it is already held.
     fn lock(&self, path: &Path) -> io::Result<Option<DirectoryLock>>;
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
 }
 
-/// Fills `buffer` from `at` on, in as many calls of `read` as it takes; fewer bytes only at the end of the file.
+/// Calls `read` until `buffer` is full or the file ends, starting at byte `at`. Returns the number of bytes read.
 fn read_fully(
     buffer: &mut [u8],
     at: u64,
@@ -75,7 +74,7 @@ fn read_fully(
     Ok(filled)
 }
 
-/// Writes all of `bytes` at `at`, in as many calls of `write` as it takes.
+/// Calls `write` until all of `bytes` are written, starting at byte `at`.
 fn write_fully(
     bytes: &[u8],
     at: u64,

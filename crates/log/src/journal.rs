@@ -1,9 +1,9 @@
-//! The journal of a data directory: votes, purge points, truncations and synced ends of all its logs.
+//! The data directory's journal, which records the votes, purge points, truncations and sync marks of all its logs.
 //!
-//! A file of fixed size whose blocks are written once, at creation. Records are appended. A compacted journal replaces
-//! a full one, and the old one at each start. Each record carries the journal length that was synced before the record
-//! was written: on open, a bad record below any later record's length is corruption, and one above all of them is a
-//! torn tail and is dropped.
+//! The journal is a preallocated, fixed-size file to which records are appended. It is replaced by a compacted copy
+//! when it is full and at every startup. Each record stores how much of the journal had been synced when the record was
+//! written. During recovery, an invalid record below any later record's synced length is corruption. Any other invalid
+//! record is a torn tail and is dropped.
 mod file;
 mod record;
 
@@ -27,7 +27,7 @@ pub(crate) use record::{LogFacts, SyncMark, Truncation};
 
 const FILE_NAME: &str = "journal";
 const SIZE_BYTES_MIN: u64 = 16 * 1024;
-/// A rewrite of the journal writes this much inline. With 64 busy logs a rewrite is due every 3 minutes.
+/// Compaction writes this many bytes inline. With 64 busy logs, that happens every 3 minutes.
 const SIZE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 pub(crate) struct Journal {
@@ -38,37 +38,34 @@ pub(crate) struct Journal {
     nonce: u64,
     size_bytes: u64,
     end_byte: u64,
-    /// Length of the journal that is known to be synced.
+    /// The length that is known to be synced.
     synced_byte: u64,
-    /// Length up to which a durable later record, or the header, says that the journal was synced.
+    /// The length that the header or a durable later record confirms as synced.
     confirmed_byte: u64,
-    /// Number of the next record.
+    /// The sequence number of the next record.
     sequence: u64,
     contents: JournalContents,
-    /// Logs with a synced end that no record tells yet.
+    /// The logs whose latest sync mark has not been written yet.
     unrecorded: BTreeSet<u32>,
 }
 
-/// The journal's file with the length that a sync of the file makes durable.
+/// The journal file and the length that syncing it will make durable.
 pub(crate) struct PendingSync {
     pub(crate) dirty: DirtyFile,
     pub(crate) nonce: u64,
     pub(crate) end_byte: u64,
 }
 
-/// All that a journal says.
+/// The state that results from replaying the journal.
 #[derive(Default)]
 struct JournalContents {
     logs: BTreeMap<u32, LogFacts>,
-    /// Logs whose sync marks are their very ends once the flusher has stopped.
+    /// The logs whose sync marks are their exact ends once the flusher has stopped.
     clean: BTreeSet<u32>,
 }
 
 impl Journal {
-    /// An empty journal; durable at return.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
+    /// Durably creates an empty journal.
     pub(crate) fn create(
         environment: &Environment,
         fs: Arc<dyn FileSystem>,
@@ -78,10 +75,10 @@ impl Journal {
         Self::write(environment.clone(), fs, dir, size_bytes(segment_bytes), JournalContents::default())
     }
 
-    /// Reads the journal and replaces it by a compacted one; durable at return.
+    /// Reads the journal and durably replaces it with a compacted copy.
     ///
     /// # Errors
-    /// If there is no journal, or a synced part of it is damaged.
+    /// Fails if the journal is missing or a synced part of it is corrupt.
     pub(crate) fn open(
         environment: &Environment,
         fs: Arc<dyn FileSystem>,
@@ -107,25 +104,25 @@ impl Journal {
         self.contents.logs.last_key_value().map_or(1, |(id, _)| id + 1)
     }
 
-    /// True if the log was closed in order and has not been opened since.
+    /// Returns whether the log was closed cleanly and has not been opened since.
     pub(crate) fn was_closed_cleanly(&self, id: u32) -> bool {
         self.contents.clean.contains(&id)
     }
 
-    /// Replaces all that is known of a log. Durable after the next `sync`.
+    /// Replaces a log's metadata. The change is durable after the next `sync`.
     pub(crate) fn record_facts(&mut self, facts: LogFacts) -> Result<(), Fatal> {
-        // The facts carry the log's newest mark, or a lower one after a truncation: a mark noted before must not
-        // follow them, or it would raise the synced end over frames that are gone.
+        // `facts` contains the log's latest sync mark, or a lower one after a truncation. Discard any pending mark,
+        // because writing it later could extend the synced range over removed frames.
         self.unrecorded.remove(&facts.id);
         self.contents.logs.insert(facts.id, facts.clone());
         self.append(&Record::Facts(facts))
     }
 
-    /// Notes how far logs are synced. Recorded together with the next `pending_sync`, `sync` or `confirm`: a record for
-    /// each round of the flusher would fill the journal within seconds, and no record is durable earlier anyway.
+    /// Updates sync marks in memory. They are written by the next `pending_sync`, `sync` or `confirm`. Writing a record
+    /// in every flusher round would fill the journal within seconds without making the marks durable any sooner.
     ///
     /// # Panics
-    /// If a synced end falls.
+    /// Panics if a mark moves backwards.
     pub(crate) fn note_synced_ends(&mut self, marks: &[(u32, SyncMark)]) {
         for (id, mark) in marks {
             let Some(facts) = self.contents.logs.get_mut(id) else { continue };
@@ -133,7 +130,7 @@ impl Journal {
                 facts.sync_mark.is_some_and(|old| (mark.segment, mark.byte) < (old.segment, old.byte));
             assert!(
                 !falls,
-                "invariant violation: the synced end of {} falls from {:?} to {mark:?}",
+                "invariant violation: the sync mark of {} moved back from {:?} to {mark:?}",
                 facts.name, facts.sync_mark
             );
             facts.sync_mark = Some(*mark);
@@ -141,7 +138,7 @@ impl Journal {
         }
     }
 
-    /// Records that the log was opened and ends at `mark`; durable at return.
+    /// Durably records that the log was opened and ends at `mark`.
     pub(crate) fn record_opened(&mut self, id: u32, mark: Option<SyncMark>) -> Result<(), Fatal> {
         if let Some(facts) = self.contents.logs.get_mut(&id)
             && mark.is_some()
@@ -149,14 +146,14 @@ impl Journal {
         {
             facts.sync_mark = mark;
             self.unrecorded.insert(id);
-            // Confirmed before the log is used: the recovered end may be above every earlier mark.
+            // Confirm before the log is used, because the recovered end may be beyond every earlier mark.
             self.confirm()?;
         }
         self.contents.clean.insert(id);
         Ok(())
     }
 
-    /// Records the synced ends that were noted; not synced.
+    /// Writes the pending sync marks without syncing them.
     pub(crate) fn record_synced_ends(&mut self) -> Result<(), Fatal> {
         let unrecorded = std::mem::take(&mut self.unrecorded);
         let marks: Vec<(u32, SyncMark)> =
@@ -164,9 +161,9 @@ impl Journal {
         if marks.is_empty() { Ok(()) } else { self.append(&Record::SyncMarks(marks)) }
     }
 
-    /// Records a stop in order; durable at return.
+    /// Durably records a clean shutdown.
     pub(crate) fn record_clean_stop(&mut self) -> Result<(), Fatal> {
-        // The marks become the very ends of the logs by the next record, so they are durable before it.
+        // The `CleanStop` record declares the marks to be the exact ends of the logs, so they must be durable first.
         self.sync()?;
         self.append(&Record::CleanStop(self.contents.clean.iter().copied().collect()))?;
         self.sync()
@@ -175,41 +172,41 @@ impl Journal {
     /// Makes all records durable.
     pub(crate) fn sync(&mut self) -> Result<(), Fatal> {
         self.record_synced_ends()?;
-        // The length is raised after the sync alone: the next record tells it to a start, which takes a bad record below it
-        // for damage and refuses to open.
+        // Advance the length only after the sync. The next record stores it, and recovery refuses to open the journal
+        // if it finds an invalid record below that length.
         self.file.sync().map_err(|error| Fatal::new("sync", &self.path, &error))?;
         self.synced_byte = self.end_byte;
         Ok(())
     }
 
-    /// Makes all records durable, and proves to a later start that they were: from now on damage to any of them is
-    /// reported and never taken for a torn tail.
+    /// Makes all records durable and records that fact, so that recovery reports corruption in any of them instead of
+    /// mistaking it for a torn tail.
     ///
-    /// Two syncs: the proof is a record of its own, and only a durable one survives a power loss. Callers are answered
-    /// after the first sync of their own and never wait for this, so the second one costs nobody anything; a second
-    /// copy of each record would protect from the first moment on, but only against damage of a single sector.
+    /// This takes two syncs, because the confirmation is a separate record that must itself survive a power loss.
+    /// Requests are acknowledged after their own sync and never wait for this one. Writing each record twice would give
+    /// immediate protection, but only against corruption of a single sector.
     pub(crate) fn confirm(&mut self) -> Result<(), Fatal> {
         if self.confirmed_byte == self.end_byte && self.unrecorded.is_empty() {
             return Ok(());
         }
         self.sync()?;
-        // After the first sync: a confirmation tells the length that was synced before it, and would prove nothing else.
+        // A confirmation stores the length that was synced before it, so it must be written after the first sync.
         self.append(&Record::Confirmation)?;
         self.sync()?;
         self.confirmed_byte = self.end_byte;
         Ok(())
     }
 
-    /// The file for a sync together with other files; `note_synced` follows.
+    /// Returns the journal file so that it can be synced together with other files. Call `note_synced` afterwards.
     pub(crate) fn pending_sync(&mut self) -> Result<PendingSync, Fatal> {
         self.record_synced_ends()?;
-        // The length is taken now: what is appended while the sync runs is not covered by it.
+        // Capture the length now, because the sync does not cover records appended while it runs.
         let dirty = DirtyFile { file: self.file.clone(), path: self.path.clone() };
         Ok(PendingSync { dirty, nonce: self.nonce, end_byte: self.end_byte })
     }
 
-    /// A sync of the journal `nonce` covered it up to `end_byte`. Records written during the sync are not covered, and
-    /// nothing is of a journal that has replaced that one.
+    /// Notes that the journal identified by `nonce` is synced up to `end_byte`. Has no effect if that journal has since
+    /// been replaced by a compacted one.
     pub(crate) fn note_synced(&mut self, nonce: u64, end_byte: u64) {
         if nonce == self.nonce {
             assert!(end_byte <= self.end_byte, "invariant violation: the journal is synced beyond its end");
@@ -224,7 +221,7 @@ impl Journal {
         }
         let dir = self.path.parent().unwrap_or_else(|| Path::new("/")).to_owned();
         let contents = std::mem::take(&mut self.contents);
-        // The compacted journal carries all facts and marks, so nothing of this one is still to be synced.
+        // The compacted journal contains all metadata and marks, so the old one does not need to be synced.
         *self = Self::write(self.environment.clone(), self.fs.clone(), &dir, self.size_bytes, contents)?;
         let bytes = self.frame(record);
         self.write_record(&bytes)
@@ -255,7 +252,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Replaces the journal of `dir` by one that says `contents`; durable at return.
+    /// Durably replaces the journal in `dir` with one that holds `contents`.
     fn write(
         environment: Environment,
         fs: Arc<dyn FileSystem>,
@@ -265,9 +262,10 @@ impl Journal {
     ) -> Result<Self, Fatal> {
         let path = dir.join(FILE_NAME);
         let temporary = dir.join(format!("{FILE_NAME}{TEMPORARY_SUFFIX}"));
-        // The nonce is new: records of the replaced journal that the disk shows behind the end do not prove themselves.
+        // Use a new nonce so that stale records from the old journal fail their checksums if they appear after the end.
         let nonce = environment.random().next_u64();
-        // Facts alone: marks are part of them, and a clean stop holds only until the log is opened again.
+        // Write only `Facts` records. They include the marks, and a clean shutdown applies only until the log is
+        // reopened.
         let mut records = Vec::new();
         for (sequence, facts) in (0..).zip(contents.logs.values()) {
             let placement = file::Placement { sequence, synced_byte: 0 };
@@ -277,10 +275,10 @@ impl Journal {
         let mut bytes = file::header(nonce, end_byte);
         bytes.extend(records);
         assert_eq!(bytes.len() as u64, end_byte, "invariant violation: length of a compacted journal");
-        // Room for as much again: the facts of many logs may not fit the usual size.
+        // Leave at least half of the file free. With many logs, the metadata may not fit in the usual size.
         let size_bytes = size_bytes.max(end_byte * 2);
         bytes.resize(to_usize(size_bytes), 0);
-        // By a rename: a crash leaves the old journal or this one, each whole.
+        // Replace the file atomically, so that a crash leaves either the old or the new journal intact.
         sealed_file::replace(&*fs, &path, &temporary, &bytes)?;
         let file = fs.open(&path).map_err(|error| Fatal::new("open", &path, &error))?;
         let sequence = contents.logs.len() as u64;
@@ -292,7 +290,7 @@ impl Journal {
             nonce,
             size_bytes,
             end_byte,
-            // The file was synced whole before it got its name, and its header says so.
+            // The whole file was synced before it was renamed, and its header records that.
             synced_byte: end_byte,
             confirmed_byte: end_byte,
             sequence,
@@ -308,7 +306,7 @@ fn size_bytes(segment_bytes: u64) -> u64 {
 
 impl JournalContents {
     fn apply(&mut self, record: Record) {
-        // Any record behind a clean stop was written by a later run.
+        // Any record after a clean shutdown was written by a later run.
         self.clean.clear();
         match record {
             Record::Facts(facts) => {

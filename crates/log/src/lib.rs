@@ -1,16 +1,17 @@
-//! Fanfare's bytes on disk: logs of opaque frames, their recovery, and one flusher per data directory.
+//! Fanfare's storage layer: logs of opaque frames, crash recovery, and one flusher per data directory.
 //!
-//! Knows neither Raft nor events. What it promises: a frame whose `on_durable` was called with `Ok` survives any crash,
-//! a frame that is read is the one that was appended, and damage below what was ever synced is reported, never cut.
+//! This crate is independent of Raft and of the event format. It provides three guarantees. A frame survives any crash
+//! once its `on_durable` callback has received `Ok`. A read returns exactly the frame that was appended. Corruption in
+//! data that is recorded as synced is reported and never silently truncated.
 //!
 //! ```text
 //! <dir>/LOCK            held while the store is open
-//! <dir>/identity        cluster, node, incarnation; written last when the directory is made
-//! <dir>/journal          votes, purge points, truncations, synced ends, clean stop
-//! <dir>/logs/<name>/    <number>.seg: header, then frames; <number>.idx and <number>.keys: rebuildable
-//! <dir>/pool/           spare segment files, written once
-//! <dir>/files/          small files that are replaced whole
-//! <dir>/quarantine/     damaged files, kept as they were when their loss was accepted
+//! <dir>/identity        cluster, node, incarnation; written last during initialization
+//! <dir>/journal         votes, purge points, truncations, sync marks, clean shutdowns
+//! <dir>/logs/<name>/    <number>.seg: header, then frames; <number>.idx and <number>.keys: rebuildable indexes
+//! <dir>/pool/           preallocated spare segment files
+//! <dir>/files/          small files that are replaced atomically
+//! <dir>/quarantine/     corrupt or retired files, preserved unmodified
 //! ```
 mod background;
 mod codec;

@@ -1,5 +1,5 @@
-//! One replica's log as its owner uses it: append, truncate, purge, vote, read. A change is effective for readers when
-//! the call returns, and durable when `on_durable` is called.
+//! The public interface of one replica's log: append, truncate, purge, vote and read. A change is visible to readers
+//! when the call returns, and durable when `on_durable` is called.
 
 mod keyed;
 mod read;
@@ -23,7 +23,8 @@ use crate::{
 
 const VOTE_BYTES_MAX: usize = 64;
 
-/// Cheap to clone; every method may be called from any thread. append, truncate, purge and save_vote only enqueue.
+/// A handle to a log. Cheap to clone and usable from any thread. `append`, `truncate_after`, `purge` and `save_vote`
+/// queue their writes and do not wait for them.
 #[derive(Clone)]
 pub struct Log {
     pub(crate) log: Arc<LogShared>,
@@ -39,44 +40,48 @@ impl Log {
         self.log.state.lock().bounds()
     }
 
-    /// True if the log ended in a torn tail when it was opened: frames that were acknowledged may be among the lost ones.
-    /// Ask before the first append, which may write over the tail. Reads up to 1 MiB at the first call. Blocking.
+    /// Returns whether the log had a torn tail when it was opened, in which case acknowledged frames may have been
+    /// lost.
+    ///
+    /// Call this before the first append, which may overwrite the tail. The first call blocks to read up to 1 MiB.
     pub fn was_tail_torn(&self) -> Result<bool, ReadError> {
         self.log.was_tail_torn()
     }
 
-    /// The first damage that any read has met since the log was opened: file, place and fault. The log goes on, and what is
-    /// damaged stays unreadable.
+    /// Describes the first corruption or I/O error that a read has encountered since the log was opened, including its
+    /// location. The log remains usable, but the affected frames stay unreadable.
     #[must_use]
     pub fn damage(&self) -> Option<&str> {
         self.log.damage.get().map(String::as_str)
     }
 
-    /// The failed write or sync that ended the store, if one has. No append after it is in the log.
+    /// Returns the write or sync error that failed the store, if any. Appends after the failure are not in the log.
     #[must_use]
     pub fn store_failure(&self) -> Option<Fatal> {
         self.handle.shared.fatal.get()
     }
 
-    /// The last one that is durable.
+    /// Returns the latest durable vote.
     pub fn vote(&self) -> Option<Vec<u8>> {
         self.log.state.lock().vote.clone()
     }
 
-    /// At most 64 bytes.
+    /// Saves a vote. Panics if it is longer than 64 bytes.
     pub fn save_vote(&self, vote: Vec<u8>, on_durable: OnDurable) {
         assert!(vote.len() <= VOTE_BYTES_MAX, "a vote has at most {VOTE_BYTES_MAX} bytes");
         self.submit(on_durable, |_| Work::Vote(vote));
     }
 
-    /// Calls `on_room` when less than the queue's limit is on its way to disk, or the store is closed; maybe at once.
-    /// Nothing is reserved: each caller that waited may go beyond the limit with one append.
+    /// Calls the callback, possibly immediately, when the write queue is below its limit or the store is closed. No
+    /// capacity is reserved, so each waiting caller can exceed the limit by one append.
     pub fn when_room(&self, on_room: OnRoom) {
         self.handle.shared.queue.when_room(on_room);
     }
 
-    /// Appends frames that continue the log without a gap; the first frame ever may have any index. The frames are
-    /// readable at return. Takes any number of bytes: a caller that does not bound them waits for room first.
+    /// Appends frames, which are readable as soon as this returns. Their indexes must continue the log without a gap,
+    /// except that the very first frame can have any index.
+    ///
+    /// This does not enforce the queue limit. Callers that need backpressure must first wait with [`Log::when_room`].
     pub fn append(&self, frames: Vec<NewFrame>, on_durable: OnDurable) {
         self.submit(on_durable, |state| {
             let before = state.cache.bytes();
@@ -86,10 +91,10 @@ impl Log {
         });
     }
 
-    /// Keeps the frames up to `index`; None, or an index at the purge point, keeps none. Effective for readers at return.
-    /// Reads the frame at `index` from disk if it is not in memory.
+    /// Removes the frames after `index`. `None` or the purge point's index removes all frames. Readers see the change
+    /// as soon as this returns. Reads the frame at `index` from disk if it is not cached.
     pub fn truncate_after(&self, index: Option<u64>, on_durable: OnDurable) {
-        // Read without the lock: nobody but the log's owner truncates.
+        // Reading without the lock is safe because only the log's owner truncates.
         let last = match index.map(|index| self.log.read(index, index + 1, 0)) {
             None | Some(Err(ReadError::Purged { .. })) => Ok(None),
             Some(Ok(frames)) => Ok(frames.into_iter().next().map(|frame| frame.header)),
@@ -119,9 +124,11 @@ impl Log {
         drop(uncached);
     }
 
-    /// Drops the frames up to `position` logically, and frees the segments wholly at or below it, but never the newest.
-    /// `next_offset` is the offset after `position`. An index above the last frame empties the log, which then continues
-    /// after `position` with `next_offset`: a follower installs a snapshot in this way.
+    /// Logically removes the frames up to and including `position`, and frees the segments that contain only such
+    /// frames, except the newest segment. `next_offset` is the offset after `position`.
+    ///
+    /// If `position` is beyond the last frame, the log is emptied and continues after `position` at `next_offset`.
+    /// Followers use this to install a snapshot.
     pub fn purge(&self, position: Position, next_offset: u64, on_durable: OnDurable) {
         let mut uncached = Vec::new();
         self.submit(on_durable, |state| {
@@ -146,7 +153,7 @@ impl Log {
         drop(uncached);
     }
 
-    /// Drops every frame and frees every segment, the newest one too. The log continues after its last frame.
+    /// Removes all frames and frees all segments, including the newest. The log continues after its last frame.
     pub fn clear(&self, on_durable: OnDurable) {
         let mut uncached = Vec::new();
         self.submit(on_durable, |state| {
@@ -159,7 +166,8 @@ impl Log {
         drop(uncached);
     }
 
-    /// Frames from memory; None if the first of them is not cached. At least one frame, then up to `bytes_max` of payload.
+    /// Reads the frames in `from..end` from the cache, or returns `None` if the first one is not cached. Returns at
+    /// least one frame, and more while their payloads fit in `bytes_max`.
     pub fn read_cached(&self, from: u64, end: u64, bytes_max: u64) -> Option<Vec<Frame>> {
         let state = self.log.state.lock();
         if from >= end || state.purged_index() >= Some(from) {
@@ -168,25 +176,25 @@ impl Log {
         state.cache.read(from, end, bytes_max)
     }
 
-    /// Verified frames of `from..end`, as far as there are any, from memory or disk. At least one frame, then up to
-    /// `bytes_max` of payload. Blocking.
+    /// Reads and verifies the existing frames in `from..end`, from the cache or from disk. Returns at least one frame
+    /// if there is any, and more while their payloads fit in `bytes_max`. Blocking.
     pub fn read(&self, from: u64, end: u64, bytes_max: u64) -> Result<Vec<Frame>, ReadError> {
         self.noted(self.log.read(from, end, bytes_max))
     }
 
-    /// Index of the frame that holds `offset`. Blocking (may read a segment). None if below start or not yet
-    /// appended.
+    /// Returns the index of the frame that contains `offset`, or `None` if the offset has been purged or not yet
+    /// appended. Blocking.
     pub fn index_of_offset(&self, offset: u64) -> Result<Option<u64>, ReadError> {
         let indexed = self.index_of_offset_indexed(offset);
         if indexed.is_some() { Ok(indexed) } else { self.noted(self.log.index_of_offset(offset)) }
     }
 
-    /// First index whose frame was appended at or after `time_ms`. Blocking.
+    /// Returns the index of the first frame that was appended at or after `time_ms`. Blocking.
     pub fn index_of_time(&self, time_ms: u64) -> Result<Option<u64>, ReadError> {
         self.noted(self.log.index_of_time(time_ms))
     }
 
-    /// The segments that hold frames on disk, oldest first.
+    /// Returns the segments that contain frames on disk, oldest first.
     pub fn segments(&self) -> Vec<SegmentSpan> {
         self.log.spans()
     }
@@ -198,7 +206,8 @@ impl Log {
         read
     }
 
-    /// Decides under the log's lock, so that requests are queued in the order in which they take effect.
+    /// Runs `decide` and queues its result under the log's lock, so that requests are queued in the order they take
+    /// effect.
     fn submit(&self, on_durable: OnDurable, decide: impl FnOnce(&mut State) -> Work) {
         let shared = &self.handle.shared;
         let now = shared.now();
@@ -213,20 +222,21 @@ impl Log {
         };
         let pushed = shared.queue.push(Request::new(self.log.clone(), work, on_durable, now));
         drop(state);
-        if let Err(refused) = pushed {
-            (refused.on_durable)(Err(Fatal::closed(&shared.dir)));
+        if let Err(rejected) = pushed {
+            (rejected.on_durable)(Err(Fatal::closed(&shared.dir)));
         }
     }
 }
 
 impl State {
-    /// Offset after `position`: exact where memory holds the next frame, else `told`, clamped to the log.
-    fn offset_after(&self, position: Position, told: u64) -> u64 {
+    /// Returns the offset after `position`. This is exact if the next frame is cached. Otherwise it is `hint`, clamped
+    /// to the log's bounds.
+    fn offset_after(&self, position: Position, hint: u64) -> u64 {
         if self.last.is_some_and(|last| last.index == position.index) {
             return self.next_offset;
         }
         let known = self.cache.get(position.index + 1).map(|frame| frame.header.base_offset);
-        let told = || told.clamp(self.start_offset, self.next_offset);
-        known.unwrap_or_else(told)
+        let clamped = || hint.clamp(self.start_offset, self.next_offset);
+        known.unwrap_or_else(clamped)
     }
 }

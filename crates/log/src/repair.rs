@@ -1,11 +1,12 @@
-//! Repair of a damaged log, for an operator who accepts the loss; never done without one.
+//! Repairs a corrupt log. This runs only when an operator explicitly accepts the data loss.
 //!
-//! Every frame that still proves itself is kept, before and behind the damage. A filler replaces each lost entry: an
-//! entry of the caller's kind at the same index that takes the same offsets and holds nothing. So no index and no
-//! offset ever names something else, and every reference into the log stays valid. The damaged files are kept in
+//! Every frame that can still be verified is kept, both before and after the corruption. Each lost entry is replaced
+//! with a filler: an empty entry, of a kind chosen by the caller, with the same index and offsets. Indexes and offsets
+//! therefore never change their meaning, and references into the log stay valid. The corrupt files are preserved in
 //! `<dir>/quarantine/<log>/`.
 //!
-//! Each step leaves a log that opens whole or is still damaged, so an interrupted repair is simply repeated.
+//! After each step, the log is either fully repaired or still detectably corrupt, so an interrupted repair can be run
+//! again.
 mod files;
 mod retirement;
 mod segment;
@@ -36,49 +37,50 @@ use segment::{ReadLimits, SegmentContents, Slot};
 const QUARANTINE_DIR: &str = "quarantine";
 const UNREADABLE: &str = "cannot be read from disk";
 
-/// Facts about a log that its owner has from elsewhere.
+/// Information about a log that its owner has from other sources.
 #[derive(Clone, Debug, Default)]
 pub struct RepairHints {
-    /// Positions of entries that were flushed. Fillers of lost entries get these positions back.
+    /// The positions of entries that are known to have been flushed. Fillers for these entries reuse the positions.
     pub positions: Vec<Position>,
-    /// Every offset below this one was given to an entry.
+    /// All offsets below this one are known to have been assigned.
     pub next_offset: u64,
 }
 
-/// A range of entries that are lost.
+/// A range of lost entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DamagedRange {
     pub path: String,
-    /// Where in the file the damage begins.
+    /// The byte position in the file where the corruption starts.
     pub byte: u64,
     pub cause: String,
     pub indexes: Range<u64>,
     pub offsets: Range<u64>,
 }
 
-/// The damage of a log, and what stays readable.
+/// A summary of what is lost from a log and what is still readable.
 #[derive(Clone, Debug, Default)]
 pub struct DamageReport {
-    /// In log order. Empty if every entry is there.
+    /// The lost ranges, in log order. Empty if no entries are lost.
     pub damaged: Vec<DamagedRange>,
-    /// The log does not open as it is, even if no entry is lost: the files are damaged, or a repair was interrupted.
+    /// Whether the log must be repaired before it can be opened. This can be true even if no entries are lost, because
+    /// a file is corrupt or a repair was interrupted.
     pub needs_repair: bool,
-    /// How many offsets stay readable. Offsets of fillers are not.
+    /// The number of offsets that are still readable, excluding fillers.
     pub readable_offsets: u64,
     pub next_offset: u64,
-    /// Where the damaged files are kept.
+    /// The directory where corrupt files are preserved.
     pub quarantine: PathBuf,
 }
 
 impl Store {
-    /// The replica that the log belongs to; None if there is no such log.
+    /// Returns the replica that the log belongs to, or `None` if the log does not exist.
     #[must_use]
     pub fn log_replica(&self, name: &str) -> Option<u64> {
         self.handle.shared.journal.lock().log(name).map(|facts| facts.replica)
     }
 
-    /// The last purged entry of a log that need not be open, and the offset after it. None if nothing was purged, or
-    /// there is no such log.
+    /// Returns the position of the last purged entry and the offset after it. The log does not need to be open. Returns
+    /// `None` if the log does not exist or has never been purged.
     #[must_use]
     pub fn log_start(&self, name: &str) -> Option<(Position, u64)> {
         let journal = self.handle.shared.journal.lock();
@@ -86,10 +88,7 @@ impl Store {
         facts.purged.map(|purged| (purged, facts.start_offset))
     }
 
-    /// Moves the small file `file`, if there is one, to the quarantine of the log `log`. Durable at return. Blocking.
-    ///
-    /// # Errors
-    /// If the file cannot be moved.
+    /// Durably moves the small file `file`, if it exists, to the quarantine directory of `log`. Blocking.
     pub fn quarantine_file(&self, file: &str, log: &str) -> Result<(), Fatal> {
         let disk = &self.handle.shared;
         let quarantine = Quarantine { fs: &*disk.fs, dir: disk.dir.join(QUARANTINE_DIR).join(log) };
@@ -98,25 +97,25 @@ impl Store {
         if names.iter().any(|name| name == file) { quarantine.take(&dir, file) } else { Ok(()) }
     }
 
-    /// The data directory.
+    /// Returns the path of the data directory.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.handle.shared.dir
     }
 
-    /// Reads every frame of a log that is not open, and changes nothing. Blocking.
+    /// Checks every frame of a log without modifying it. The log must not be open. Blocking.
     ///
     /// # Errors
-    /// If the log cannot be read at all, or is of a newer format.
+    /// Fails if the log cannot be read at all or has a newer format.
     pub fn inspect_damage(&self, name: &str, hints: &RepairHints) -> Result<DamageReport, OpenError> {
         Repair::new(&self.handle.shared, name, hints, None)?.run()
     }
 
-    /// Puts fillers of `filler_kind` in the place of the entries that [`Store::inspect_damage`] reports. The log opens
-    /// after that. Durable at return. Blocking.
+    /// Durably replaces the entries that [`Store::inspect_damage`] reports with fillers of `filler_kind`, after which
+    /// the log can be opened. Blocking.
     ///
     /// # Errors
-    /// If a file cannot be read or written; the repair is then to be repeated.
+    /// Fails if a file cannot be read or written. Run the repair again in that case.
     pub fn repair_log(
         &self,
         name: &str,
@@ -133,10 +132,10 @@ struct Repair<'a> {
     dir: PathBuf,
     facts: LogFacts,
     was_closed_cleanly: bool,
-    /// By index.
+    /// Keyed by index.
     hinted_positions: BTreeMap<u64, Position>,
     hinted_offset: u64,
-    /// None: inspect only, change nothing.
+    /// `None` for a read-only inspection.
     filler_kind: Option<u8>,
     report: DamageReport,
 }
@@ -154,7 +153,7 @@ struct UnreadableFile {
     cause: &'static str,
 }
 
-/// The first damage behind the losses of one segment.
+/// The location and cause of the first corruption that affects a segment.
 struct Damage {
     number: SegmentNumber,
     byte: u64,
@@ -170,7 +169,7 @@ impl<'a> Repair<'a> {
     ) -> Result<Self, OpenError> {
         let dir = disk.dir.join(LOGS_DIR).join(name);
         let journal = disk.journal.lock();
-        let unknown = || OpenError::corrupt(&dir, 0, "the journal does not know this log");
+        let unknown = || OpenError::corrupt(&dir, 0, "the journal has no record of this log");
         let facts = journal.log(name).cloned().ok_or_else(unknown)?;
         let positions = hints.positions.iter().chain(&facts.purged);
         let quarantine = disk.dir.join(QUARANTINE_DIR).join(name);
@@ -216,7 +215,7 @@ impl<'a> Repair<'a> {
         self.facts.purged.map_or(0, |purged| purged.index + 1)
     }
 
-    /// Index after the last entry that is known to have been appended.
+    /// Returns the index after the last entry that is known to have been appended.
     fn end_index(&self) -> u64 {
         let marked = self.facts.sync_mark.map_or(0, |mark| mark.index + 1);
         let hinted = self.hinted_positions.last_key_value().map_or(0, |(index, _)| index + 1);
@@ -240,7 +239,8 @@ impl<'a> Repair<'a> {
         let mut numbers: Vec<SegmentNumber> =
             names.iter().filter_map(|name| SegmentNumber::of_segment_file(name)).collect();
         numbers.sort_unstable();
-        // A blank file above the marked segment was preallocated. A blank file at the mark has lost its header.
+        // A blank file after the sync mark's segment is just preallocated. A blank file at the mark has lost its
+        // header.
         let marked = self.facts.sync_mark.map(|mark| mark.segment);
         while let Some(newest) = numbers.last().filter(|newest| Some(**newest) > marked) {
             if !self.is_preallocated(*newest)? {
@@ -260,7 +260,7 @@ impl<'a> Repair<'a> {
                 Err(cause) => unreadable.push(UnreadableFile { number, cause }),
             }
         }
-        // Files before the segment of the first entry were purged and only not yet removed.
+        // Files before the first entry's segment have been purged but not yet removed.
         let first_index = self.first_index();
         let start = segments.iter().rposition(|header| header.first_index <= first_index).unwrap_or(0);
         segments.drain(..start);
@@ -276,7 +276,7 @@ impl<'a> Repair<'a> {
         Ok(unreadable_byte.is_none() && bytes.first_chunk().is_some_and(is_unwritten))
     }
 
-    /// The header of a segment file, or the reason for which there is none.
+    /// Reads a segment's header. The inner error describes why the header is unusable.
     fn header(&self, number: SegmentNumber) -> Result<Result<SegmentHeader, &'static str>, OpenError> {
         let path = self.path(number);
         let FileContent { bytes, unreadable_byte } =
@@ -284,7 +284,7 @@ impl<'a> Repair<'a> {
         if unreadable_byte.is_some() {
             return Ok(Err(UNREADABLE));
         }
-        let Some(bytes) = bytes.first_chunk() else { return Ok(Err("segment header is cut short")) };
+        let Some(bytes) = bytes.first_chunk() else { return Ok(Err("segment header is incomplete")) };
         let header = match SegmentHeader::decode(bytes) {
             Ok(header) => header,
             Err(HeaderError::Bad(cause)) => return Ok(Err(cause)),
@@ -294,10 +294,10 @@ impl<'a> Repair<'a> {
         };
         let log = crc32fast::hash(self.facts.name.as_bytes());
         let is_own = header.is_of(number, self.facts.replica, log);
-        Ok(if is_own { Ok(header) } else { Err("segment of another log") })
+        Ok(if is_own { Ok(header) } else { Err("segment belongs to another log") })
     }
 
-    /// A header in the place of the log's first segments, all of which are missing.
+    /// Returns a header for a segment that replaces the missing segments at the start of the log.
     fn missing_start(&self, files: &SegmentFiles) -> Result<SegmentHeader, Fatal> {
         let predecessor = files.segments.first().and_then(|header| header.predecessor);
         Ok(SegmentHeader {
@@ -312,7 +312,7 @@ impl<'a> Repair<'a> {
         })
     }
 
-    /// Inspects one segment and, unless this is an inspection only, repairs it; returns where the segment ends.
+    /// Inspects one segment, repairs it unless this is a read-only inspection, and returns its end.
     fn repair_segment(
         &mut self,
         header: &SegmentHeader,
@@ -336,7 +336,7 @@ impl<'a> Repair<'a> {
         let Some(filler_kind) = self.filler_kind else { return Ok(contents.end(header.number)) };
         let end = if contents.is_damaged() {
             let name = header.number.segment_file();
-            // The damaged file is durable in the quarantine before a repaired one takes its name.
+            // Durably quarantine the corrupt file before replacing it.
             match unreadable_byte {
                 Some(_) => self.quarantine().link(&self.dir, &name)?,
                 None if bytes.is_empty() => {}
@@ -347,7 +347,7 @@ impl<'a> Repair<'a> {
             replace(&*self.disk.fs, &path, &rewritten)?;
             Predecessor { number: header.number, end_byte: rewritten.len() as u64, chain: link.chain }
         } else {
-            // The segment is whole, but the repaired segment before it ends elsewhere now.
+            // This segment is intact, but repairing its predecessor may have moved the end that its header refers to.
             if header.predecessor != predecessor {
                 let mut relinked = SegmentHeader { predecessor, ..header.clone() }.encode();
                 relinked.extend_from_slice(&bytes[SEGMENT_HEADER_BYTES..]);
@@ -355,7 +355,7 @@ impl<'a> Repair<'a> {
             }
             contents.end(header.number)
         };
-        // The journal last: a crash before this leaves a log that is repaired again.
+        // Update the journal last. After a crash before this point, the repair can be run again.
         if next.is_none() {
             self.record_end(&contents, end)?;
         }
@@ -389,7 +389,7 @@ impl<'a> Repair<'a> {
     ) -> Result<SegmentContents, &'static str> {
         let truncation = self.facts.truncation.filter(|truncation| truncation.segment == header.number);
         let synced_byte = match self.facts.sync_mark {
-            // A newer segment was begun, so this one was synced whole.
+            // A newer segment was started, so this one is fully synced.
             Some(mark) if mark.segment > header.number => u64::MAX,
             Some(mark) if mark.segment == header.number => mark.byte,
             _ => 0,
@@ -418,7 +418,7 @@ impl<'a> Repair<'a> {
             let header = slot.header();
             let (index, end_offset) = (header.position.index, header.end_offset());
             match slot {
-                // A filler of an earlier repair holds nothing.
+                // Skip the empty fillers from earlier repairs.
                 Slot::Intact(_) if header.payload_bytes == 0 => {}
                 Slot::Intact(_) => self.report.readable_offsets += u64::from(header.count),
                 Slot::Lost(_) => match self.report.damaged.last_mut().filter(|_| follows_lost) {
@@ -437,7 +437,8 @@ impl<'a> Repair<'a> {
         self.report.next_offset = contents.next_offset;
     }
 
-    /// The origin of a segment's losses: its own file, or a file behind it that is no segment any more.
+    /// Finds the cause of a segment's losses, which is in its own file or in a later file that is missing or
+    /// unreadable.
     fn first_damage(
         &self,
         contents: &SegmentContents,
@@ -458,7 +459,7 @@ impl<'a> Repair<'a> {
         }
     }
 
-    /// Records that the newest segment ends at `end` now.
+    /// Records in the journal that the newest segment now ends at `end`.
     fn record_end(&self, contents: &SegmentContents, end: Predecessor) -> Result<(), Fatal> {
         let Some(index) = contents.next_index.checked_sub(1) else { return Ok(()) };
         let (segment, byte, end_offset) = (end.number, end.end_byte, contents.next_offset);

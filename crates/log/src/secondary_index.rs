@@ -1,9 +1,10 @@
-//! The secondary index: which frames of a segment carry a key. Keys are computed by the log's owner; the log knows
-//! nothing else of them.
+//! The secondary index, which maps keys to the frames that contain them. The log's owner computes the keys, and the log
+//! treats them as opaque.
 //!
-//! The newest segment's keys are drafted in memory, a little behind its end; sealing the segment writes them to a file
-//! beside it. All of it may be lost at any time: frames without an index are read one by one, and the index is built
-//! again. An index belongs to one segment with one end, so it never speaks for truncated frames or a recycled file.
+//! The newest segment's keys are collected in an in-memory draft that lags slightly behind the log. When the segment is
+//! sealed, the draft is written to a file next to it. The index can be lost at any time: lookups then scan the frames,
+//! and the index is rebuilt. Each index is tied to one segment and its exact end, so it is never used for truncated
+//! frames or a recycled file.
 mod builder;
 mod draft;
 mod file;
@@ -33,10 +34,10 @@ use crate::{
 };
 use draft::Draft;
 
-/// Bytes written to a log, or one sealed segment, after which the builder is woken.
+/// The builder is woken after this many bytes are written to a log, and whenever a segment is sealed.
 const DRAFT_STEP_BYTES: u64 = 1024 * 1024;
 
-/// Where a frame starts in its segment file, or where the one after the last would.
+/// The start of a frame in its segment file, or the end of the last frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FrameLocation {
     pub(crate) byte: u64,
@@ -51,18 +52,18 @@ impl FrameLocation {
     }
 }
 
-/// The segment that an index describes, with its end. After a truncation the same file is another segment.
+/// The segment that an index describes, including its end. Truncating a segment changes its identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentRef {
     pub(crate) number: SegmentNumber,
     pub(crate) nonce: u64,
     pub(crate) first_index: u64,
-    /// Index after the last frame.
+    /// The index after the last frame.
     pub(crate) next_index: u64,
     pub(crate) end: FrameLocation,
 }
 
-/// The builder's work on one sealed segment. No entry means that the builder has yet to begin.
+/// The build status of one sealed segment. A segment has none until the builder starts on it.
 #[derive(Clone, Copy, Debug)]
 struct Build {
     segment: SegmentRef,
@@ -76,31 +77,30 @@ enum BuildState {
     Failed,
 }
 
-/// One log's part of the index.
+/// The secondary index state of one log.
 #[derive(Default)]
 pub(crate) struct SecondaryIndex {
     started: OnceLock<(IndexKeys, Arc<Builder>)>,
     published_bytes: AtomicU64,
-    /// Keys of the newest segment, or of one that was the newest until just now.
+    /// The keys of the newest segment, or of a segment that was just sealed.
     draft: Mutex<Option<Draft>>,
-    /// Sealed segments that the builder works or has worked on, by number.
+    /// The running and finished builds of sealed segments.
     builds: Mutex<BTreeMap<SegmentNumber, Build>>,
-    /// Set while sealed segments may wait for the builder.
+    /// Whether any sealed segments may still need indexing.
     has_pending: AtomicBool,
-    /// True when nothing is built any more. Locked by the builder while it works for the log.
+    /// Whether indexing has stopped. The builder holds this lock while it works on the log.
     is_ended: Mutex<bool>,
 }
 
 impl SecondaryIndex {
-    /// # Panics
-    /// If the log was started with keys of another version.
+    /// Enables indexing. Panics if it was already enabled with a different key version.
     fn start(&self, keys: IndexKeys, builder: &Arc<Builder>) {
         let (used, _) = self.started.get_or_init(|| (keys, builder.clone()));
         assert_eq!(used.version, keys.version, "invariant violation: a log has one kind of index keys");
         self.has_pending.store(true, Ordering::Release);
     }
 
-    /// No file is written or removed by the builder from the return on. Waits for the one that is being built.
+    /// Stops indexing and waits for the current build. The builder does not write or remove files after this returns.
     pub(crate) fn end(&self) {
         *self.is_ended.lock() = true;
     }
@@ -123,7 +123,7 @@ impl SecondaryIndex {
         }
     }
 
-    /// Counts bytes that became readable, and wakes the builder once enough have. Called by the flusher alone.
+    /// Counts newly readable bytes and wakes the builder every `DRAFT_STEP_BYTES`. Only the flusher may call this.
     pub(crate) fn note_published(&self, bytes: u64) {
         let Some(builder) = self.builder() else { return };
         let published = self.published_bytes.load(Ordering::Relaxed) + bytes;
@@ -134,7 +134,7 @@ impl SecondaryIndex {
         }
     }
 
-    /// Wakes the builder: a segment was sealed, or an index turned out to be damaged.
+    /// Wakes the builder after a segment was sealed or an index was found to be corrupt.
     pub(crate) fn note_pending(&self) {
         if let Some(builder) = self.builder() {
             self.has_pending.store(true, Ordering::Release);
@@ -142,7 +142,8 @@ impl SecondaryIndex {
         }
     }
 
-    /// The index file is gone. A build that runs meanwhile may have looked at that file, so it does not count.
+    /// Schedules a rebuild after an index file was removed. Invalidates any running build, which may have seen the old
+    /// file.
     fn request_rebuild(&self, number: SegmentNumber) {
         self.builds.lock().remove(&number);
         self.note_pending();
@@ -155,16 +156,16 @@ impl SecondaryIndex {
             .is_some_and(|build| build.state == BuildState::Written && build.segment == *segment)
     }
 
-    /// `finish_build` follows, unless the store closes.
+    /// Marks a build as running. `finish_build` must follow unless the store closes.
     fn begin_build(&self, segment: SegmentRef) {
         self.builds.lock().insert(segment.number, Build { segment, state: BuildState::Running });
     }
 
-    /// The segment stays pending if a rebuild was requested since `begin_build`.
+    /// Records a build's result, unless a rebuild was requested since `begin_build`.
     fn finish_build(&self, segment: &SegmentRef, is_written: bool) {
         let mut builds = self.builds.lock();
-        // Without this check a file that a lookup has removed as damaged would be recorded as written, and lookups
-        // would read the whole segment until one of them misses the file.
+        // Without this check, a file that a lookup removed as corrupt would be recorded as written, and lookups would
+        // scan the whole segment until one of them noticed that the file is missing.
         if let Some(build) = builds.get_mut(&segment.number)
             && build.state == BuildState::Running
             && build.segment == *segment
@@ -177,7 +178,7 @@ impl SecondaryIndex {
         self.has_pending.swap(false, Ordering::AcqRel)
     }
 
-    /// Sequences of the `sealed` segments that wait for the builder.
+    /// Returns the numbers of the `sealed` segments that still need indexing.
     pub(crate) fn pending_of(&self, sealed: &[SegmentRef]) -> Vec<SegmentNumber> {
         let builds = self.builds.lock();
         let is_pending = |segment: &&SegmentRef| {
@@ -187,7 +188,7 @@ impl SecondaryIndex {
         sealed.iter().filter(is_pending).map(|segment| segment.number).collect()
     }
 
-    /// Forgets the build of a segment that is gone.
+    /// Discards the build status of a removed segment.
     fn forget_build(&self, number: SegmentNumber) {
         self.builds.lock().remove(&number);
     }

@@ -1,8 +1,8 @@
-//! One file of a log.
+//! Segments, the files that make up a log.
 //!
-//! A segment's name is durable before its header is written, and its header no later than its first frame. The header
-//! names the byte of the older segment at which the log continues. So a segment with a successor was synced whole up to
-//! that byte, and a segment that no successor leads back to is dead.
+//! A segment's header becomes durable no later than its first frame, and records the byte at which the previous segment
+//! ends. A segment that has a successor is therefore fully synced up to that byte, and a segment that is not reachable
+//! from the newest one is dead.
 pub(crate) mod active;
 pub(crate) mod header_scanner;
 pub(crate) mod index;
@@ -29,13 +29,13 @@ use crate::{
     segment::number::SegmentNumber,
 };
 
-/// The header has whole sectors of its own, so no write of frames can tear it.
+/// The header fills a whole sector, so writing frames can never tear it.
 pub(crate) const SEGMENT_HEADER_BYTES: usize = 512;
 const MAGIC: &[u8; 8] = b"FANFSEG\0";
 const VERSION: u32 = 1;
 const CHECKSUM_AT: usize = 12;
 
-/// Where the segment before this one ends.
+/// The end of the previous segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Predecessor {
     pub(crate) number: SegmentNumber,
@@ -48,17 +48,17 @@ pub(crate) struct SegmentHeader {
     pub(crate) number: SegmentNumber,
     pub(crate) nonce: u64,
     pub(crate) replica: u64,
-    /// Checksum of the log's name.
+    /// The checksum of the log's name.
     pub(crate) log: u32,
     pub(crate) first_index: u64,
     pub(crate) base_offset: u64,
-    /// Position of the frame before the first one; None at the very start of a log.
+    /// The position of the frame before this segment, or `None` at the very start of a log.
     pub(crate) previous: Option<Position>,
-    /// None if the log starts or starts anew here.
+    /// `None` if the log starts or restarts with this segment.
     pub(crate) predecessor: Option<Predecessor>,
 }
 
-/// True for a file made ahead of need, to which no header has been written.
+/// Returns whether the header is blank, as it is in a preallocated file.
 pub(crate) fn is_unwritten(header: &[u8; SEGMENT_HEADER_BYTES]) -> bool {
     header.iter().all(|byte| *byte == 0)
 }
@@ -69,7 +69,7 @@ pub(crate) enum HeaderError {
 }
 
 impl SegmentHeader {
-    /// True if the segment belongs to this place of this log: a file of another log is never taken for one.
+    /// Returns whether the header matches the expected segment number, replica and log.
     pub(crate) fn is_of(&self, number: SegmentNumber, replica: u64, log: u32) -> bool {
         self.number == number && self.replica == replica && self.log == log
     }
@@ -83,7 +83,8 @@ impl SegmentHeader {
             .u64(self.number.0)
             .u64(self.replica)
             .u32(self.log);
-        // Absent values are written as zeros: the header has a fixed length, and flags tell them from real ones.
+        // The header has a fixed length, so absent values are written as zeros. A flag or reserved value identifies
+        // them.
         let Position { term, leader, index } = self.previous.unwrap_or_default();
         out.u32(u32::from(self.previous.is_some())).u64(self.first_index).u64(self.base_offset);
         out.u64(term).u64(leader).u64(index);
@@ -100,13 +101,13 @@ impl SegmentHeader {
     pub(crate) fn decode(bytes: &[u8; SEGMENT_HEADER_BYTES]) -> Result<Self, HeaderError> {
         let mut fields = Reader::new(bytes, "segment header");
         if fields.array() != Ok(*MAGIC) {
-            return Err(HeaderError::Bad("not a segment"));
+            return Err(HeaderError::Bad("not a segment file"));
         }
         let version = fields.u32().unwrap_or_default();
         let recorded = fields.u32();
-        // A newer version may keep its checksum elsewhere; ours proves that the version is not just a flipped bit.
+        // Verify the checksum only for the current version, because a newer version may store it elsewhere.
         if version == VERSION && recorded != Ok(checksum(bytes)) {
-            return Err(HeaderError::Bad("segment header checksum differs"));
+            return Err(HeaderError::Bad("segment header checksum mismatch"));
         }
         if version > VERSION {
             return Err(HeaderError::Newer(version));
@@ -118,7 +119,7 @@ impl SegmentHeader {
     }
 
     pub(crate) fn link(&self) -> Link {
-        // Not zero, so that the first header's checksum differs from that of a bare nonce.
+        // Use a nonzero chain value, so that the first frame's checksum differs from that of the nonce alone.
         Link { nonce: self.nonce, chain: self.log | 1 }
     }
 }
@@ -149,18 +150,18 @@ fn checksum(bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// A segment as readers know it: everything in `extent` is durable.
+/// The readers' view of a segment. Everything in `extent` is durable.
 pub(crate) struct Segment {
     pub(crate) header: SegmentHeader,
     pub(crate) path: PathBuf,
     pub(crate) file: Arc<dyn File>,
-    /// Length of the file when it was opened or became a segment.
+    /// The file's length when it was opened or became a segment.
     pub(crate) file_bytes: u64,
     pub(crate) extent: Extent,
     pub(crate) sealed: bool,
 }
 
-/// Which frames of a log a segment holds and what they are worth to retention.
+/// A summary of a segment's frames, with the size and age that retention needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentSpan {
     pub first_index: u64,
@@ -172,7 +173,7 @@ pub struct SegmentSpan {
     pub sealed: bool,
 }
 
-/// A segment that is to lose its newest frames.
+/// A segment whose newest frames are about to be truncated.
 pub(crate) struct TruncationTarget {
     pub(crate) header: SegmentHeader,
     pub(crate) path: PathBuf,
@@ -182,20 +183,19 @@ pub(crate) struct TruncationTarget {
 }
 
 impl TruncationTarget {
-    /// True if the log ends at this index already.
+    /// Returns whether the log already ends at `index`.
     pub(crate) fn ends_at(&self, index: Option<u64>) -> bool {
         self.is_newest && self.extent.last.map(|last| last.index) == index
     }
 
-    /// The extent after the truncation. Reads the frames from the newest index entry below `index` on, not the whole
-    /// segment.
+    /// Returns the extent after truncation. Scans only from the closest sparse index entry at or before `index`.
     pub(crate) fn extent_up_to(&self, index: u64) -> Result<Extent, ScanError> {
         scanner::truncated_extent(&self.file, &self.extent, index)
     }
 }
 
 impl Segment {
-    /// None as long as it holds no frame.
+    /// Returns a summary of the segment, or `None` if it has no frames.
     pub(crate) fn span(&self) -> Option<SegmentSpan> {
         let last = self.extent.last?;
         Some(SegmentSpan {

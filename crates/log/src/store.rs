@@ -1,4 +1,4 @@
-//! One data directory: its lock, its identity, its workers, and the state that all of its logs share.
+//! A data directory: its lock, identity and workers, and the state that its logs share.
 
 pub(crate) mod fatal;
 pub(crate) mod handle;
@@ -50,33 +50,34 @@ use crate::{
 pub use fatal::OnFatal;
 pub use identity::{ClusterMember, Identity};
 
-/// One data directory: lock, identity, workers, recycled segments, journal, sealed files. Cheap to clone.
+/// A handle to a data directory, including its logs, journal, spare segments and small files. Cheap to clone.
 #[derive(Clone)]
 pub struct Store {
     pub(crate) handle: Arc<StoreHandle>,
 }
 
 impl Store {
-    /// Makes the data directory `dir` as that of a node at `place`. One that exists stays as it is. Blocking.
+    /// Initializes `dir` as the data directory of the given cluster member. An existing data directory keeps its
+    /// identity and contents. Blocking.
     ///
     /// # Errors
-    /// If the directory is in use or damaged, or cannot be written.
+    /// Fails if the directory is in use, corrupt or not writable.
     pub fn create(
         environment: &Environment,
         fs: &Arc<dyn FileSystem>,
         dir: &Path,
         segment_bytes: u64,
-        place: ClusterMember,
+        member: ClusterMember,
     ) -> Result<(), OpenError> {
         let _lock = lock(&**fs, dir)?;
-        identity::open_or_create(environment, fs, dir, segment_bytes, || place).map(drop)
+        identity::open_or_create(environment, fs, dir, segment_bytes, || member).map(drop)
     }
 
-    /// Opens the data directory `dir` and starts its workers. One that does not exist is made as that of the first node of
-    /// a new cluster. Blocking. `on_fatal` is called once, at the first failed write or sync.
+    /// Opens the data directory `dir` and starts its workers. If the directory does not exist, it is initialized for
+    /// the first node of a new cluster. `on_fatal` is called once, on the first failed write or sync. Blocking.
     ///
     /// # Errors
-    /// If the directory is in use, damaged, of another version, or cannot be read or written.
+    /// Fails if the directory is in use, is corrupt, has another format version, or cannot be read or written.
     pub fn open(
         environment: &Environment,
         fs: Arc<dyn FileSystem>,
@@ -117,8 +118,9 @@ impl Store {
         self.handle.identity
     }
 
-    /// Opens or creates the log `name` (a path-safe text such as "events-3") of replica `replica`; recovers it. A
-    /// log that is open already is shared, under the new `roll`. Blocking.
+    /// Opens and recovers the log `name` for `replica`, creating it if necessary. `name` must be safe to use as a file
+    /// name, such as `events-3`. If the log is already open, returns a handle to it and applies the new `roll`.
+    /// Blocking.
     pub fn open_log(&self, name: &str, replica: u64, roll: RollPolicy) -> Result<Log, OpenError> {
         assert_path_safe(name);
         let slot = self.handle.logs.lock().entry(name.to_owned()).or_default().clone();
@@ -155,24 +157,24 @@ impl Store {
             closed: shared.journal.lock().was_closed_cleanly(facts.id),
             log: crc32fast::hash(name.as_bytes()),
         };
-        // Before `record_opened`: the mark that is recorded there says that all of it is synced, and the recovery syncs it.
+        // Recovery syncs the frames, so it must run before `record_opened` marks them as synced.
         let recovered = recovery.run()?;
         let (log, end) = LogShared::new(&facts, dir, roll, recovered);
         shared
             .journal
             .lock()
-            // Without the record, a start after a crash of this run would take the recovered frames for ones that nobody was
-            // told about, and damage among them for a torn tail.
+            // Without this record, recovery after another crash would treat these frames as unacknowledged and mistake
+            // corruption in them for a torn tail.
             .record_opened(log.id, log.mark())
             .inspect_err(|fatal| shared.fatal.set(fatal.clone()))?;
-        // Before the log is handed out, so that the flusher has its writer when the first append comes.
+        // Register the log with the flusher before returning it, so that its writer exists for the first append.
         let log = Arc::new(log);
         let request = Request::new(log.clone(), Work::Open(Some(end)), Box::new(|_| {}), shared.now());
         shared.queue.push(request).map_err(|_| Fatal::closed(&shared.dir))?;
         Ok(log)
     }
 
-    /// The directory is durable before the journal names the log.
+    /// Creates a log. Its directory is made durable before the journal refers to it.
     fn create_log(&self, dir: &Path, name: &str, replica: u64) -> Result<LogFacts, OpenError> {
         let shared = &self.handle.shared;
         shared.fs.create_dir(dir).map_err(|error| Fatal::new("create directory", dir, &error))?;
@@ -180,10 +182,10 @@ impl Store {
         shared.fs.sync_dir(&logs_dir).map_err(|error| Fatal::new("sync directory", &logs_dir, &error))?;
         let names = shared.fs.list(dir).map_err(|error| Fatal::new("list", dir, &error))?;
         if let Some(foreign) = names.first() {
-            return Err(OpenError::corrupt(&dir.join(foreign), 0, "the journal does not know this log"));
+            return Err(OpenError::corrupt(&dir.join(foreign), 0, "the journal has no record of this log"));
         }
         let mut journal = shared.journal.lock();
-        // Under one lock with the record: two logs with one id would read each other's marks and votes.
+        // Allocate and record the ID under one lock. Two logs with the same ID would share sync marks and votes.
         let id = journal.next_id();
         let facts = LogFacts { id, name: name.to_owned(), replica, ..LogFacts::default() };
         let recorded = journal.record_facts(facts.clone()).and_then(|()| journal.confirm());
@@ -192,18 +194,18 @@ impl Store {
         Ok(facts)
     }
 
-    /// Writes spare segment files up to the pool's limit. Blocking. Returns early when the store closes, at the first
-    /// failure, and where the disk would be left with less room than logs need without spare files.
+    /// Writes spare segment files until the pool is full. Stops early if the store closes, a write fails, or too little
+    /// disk space would remain for the logs. Blocking.
     pub fn fill_pool(&self) {
         PoolFiller::fill(&self.handle.shared);
     }
 
-    /// Starts to fill the pool as `fill_pool` does, now and after segments were started, once none has been started
-    /// for `quiet`: under load, filling would cost the logs more of the disk than spare files gain. Ends with the
-    /// store. Called once.
+    /// Starts a worker that runs `fill_pool` now and whenever segments have been used. Refills wait until no segment
+    /// has been started for `quiet`, because under load they would cost more disk bandwidth than spare files save. The
+    /// worker stops with the store. Call this at most once.
     ///
     /// # Errors
-    /// If the operating system gives no thread.
+    /// Fails if the thread cannot be spawned.
     pub fn keep_pool_filled(&self, quiet: Duration) -> io::Result<()> {
         let shared = &self.handle.shared;
         let filler = PoolFiller::new(shared.clone(), quiet);
@@ -211,13 +213,14 @@ impl Store {
         Ok(())
     }
 
-    /// Freed segments of `log` are removed from now on. A spare file keeps its old bytes until another log has written over them.
+    /// Deletes the freed segments of `log` from now on instead of recycling them. A recycled file keeps its old
+    /// contents until another log overwrites them.
     pub fn exclude_from_pool(&self, log: &Log) {
         self.handle.shared.pool.exclude(&log.log.dir);
     }
 
-    /// Replaces a small file atomically (temporary, sync, rename, directory sync), with magic, version, length and
-    /// crc around `bytes`. Blocking.
+    /// Atomically and durably replaces a small file, storing `bytes` with a magic number, version, length and CRC.
+    /// Blocking.
     pub fn save_file(&self, name: &str, version: u32, bytes: &[u8]) -> Result<(), Fatal> {
         assert_path_safe(name);
         let shared = &self.handle.shared;
@@ -229,39 +232,42 @@ impl Store {
             .inspect_err(|fatal| shared.fatal.set(fatal.clone()))
     }
 
-    /// Version and content; None if there is none. A damaged file is `Corrupt`.
+    /// Returns a small file's version and contents, or `None` if it does not exist. Fails with `Corrupt` if it is
+    /// invalid.
     pub fn load_file(&self, name: &str) -> Result<Option<(u32, Vec<u8>)>, OpenError> {
         assert_path_safe(name);
         let shared = &self.handle.shared;
         sealed_file::load(&*shared.fs, &shared.dir.join(FILES_DIR).join(name))
     }
 
-    /// Free bytes of the filesystem that holds the directory; 0 if they cannot be told.
+    /// Returns the free space on the data directory's file system, or 0 if it cannot be determined.
     pub fn free_bytes(&self) -> u64 {
         self.handle.shared.free_bytes()
     }
 
-    /// How long the oldest append, vote or truncation that is not durable yet has been waiting; zero if none waits. More
-    /// than a second means that the disk is stalled, which is also logged, once per stall.
+    /// Returns how long the oldest append, vote or truncation has been waiting to become durable, or zero if there is
+    /// none. A wait of more than one second means that the disk is stalled, and is logged once per stall.
     #[must_use]
     pub fn oldest_unsynced(&self) -> Duration {
         let shared = &self.handle.shared;
         shared.queue.oldest_wait(shared.now())
     }
 
-    /// Durations of the syncs that appends have waited for.
+    /// Returns the durations of the syncs that appends waited for.
     #[must_use]
     pub fn syncs(&self) -> Distribution {
         self.handle.shared.queue.syncs.distribution()
     }
 
-    /// Flushes what is queued, writes the clean-stop mark, joins the flusher. Blocking. Later calls on logs fail.
+    /// Flushes the queued requests, records a clean shutdown and waits for the flusher to exit. Subsequent writes fail.
+    /// Blocking.
     pub fn close(&self) {
         self.handle.stop(Stop::Clean);
     }
 }
 
-/// Before anything is read: two processes that both compacted the journal would each lose what the other wrote.
+/// Locks the directory. This must happen before any read, because two processes that compacted the journal concurrently
+/// would lose each other's records.
 fn lock(fs: &dyn FileSystem, dir: &Path) -> Result<DirectoryLock, OpenError> {
     fs.create_dir(dir).map_err(|error| Fatal::new("create directory", dir, &error))?;
     let lock = fs.lock(&dir.join(LOCK_NAME)).map_err(|error| Fatal::new("lock", dir, &error))?;

@@ -1,4 +1,4 @@
-//! Files that were written: what a sync is owed to, and what may leave the page cache after it.
+//! Tracks written data: files that need a sync, and synced ranges that can be evicted from the page cache.
 
 use std::{
     ops::Range,
@@ -13,11 +13,10 @@ use crate::{
     fs::{File, PAGE_BYTES},
 };
 
-/// The page cache keeps pages in groups, and a group leaves only whole: each range is dropped together with this much
-/// before it.
+/// The page cache evicts a group of pages only as a whole, so each range is extended backwards by this much.
 const GROUP_BYTES_MAX: u64 = 2 * 1024 * 1024;
 
-/// A file with writes that no sync has covered.
+/// A file with unsynced writes.
 pub(crate) struct DirtyFile {
     pub(crate) file: Arc<dyn File>,
     pub(crate) path: PathBuf,
@@ -32,7 +31,7 @@ impl DirtyFile {
     }
 }
 
-/// Whole pages of a file that are written, synced and still in the page cache. Does not keep the file open.
+/// A page-aligned range that is written, synced and still in the page cache. Does not keep the file open.
 pub(crate) struct WrittenRange {
     file: Weak<dyn File>,
     range: Range<u64>,
@@ -42,7 +41,7 @@ impl WrittenRange {
     pub(crate) fn new(file: &Arc<dyn File>, range: Range<u64>) -> Self {
         assert!(
             range.start.is_multiple_of(PAGE_BYTES) && range.end.is_multiple_of(PAGE_BYTES),
-            "invariant violation: {range:?} are not whole pages"
+            "invariant violation: {range:?} is not page-aligned"
         );
         Self { file: Arc::downgrade(file), range }
     }
@@ -51,12 +50,12 @@ impl WrittenRange {
         self.range.end - self.range.start
     }
 
-    /// Advice that the system does not take costs memory only.
+    /// Advises the kernel to evict the range. A failure only costs memory.
     pub(crate) fn drop_cached(&self) {
         let Some(file) = self.file.upgrade() else { return };
         let range = self.range.start.saturating_sub(GROUP_BYTES_MAX)..self.range.end;
         if let Err(error) = file.drop_cached(range) {
-            tracing::debug!(%error, "failed to drop written pages; they stay in the page cache");
+            tracing::debug!(%error, "failed to evict written pages from the page cache");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The worker that does the background jobs of a data directory, one per round.
+//! The worker that runs a data directory's background jobs, one per round.
 
 use std::sync::Arc;
 
@@ -45,15 +45,15 @@ fn perform(store: &StoreShared, job: BackgroundJob) {
                 .create(&path)
                 .and_then(|file| file.write_all_at(&sealed_file::encode(INDEX_VERSION, &content), 0));
             if let Err(error) = result {
-                tracing::warn!(path = %path.display(), %error, "failed to write segment index; the next start rebuilds it");
+                tracing::warn!(path = %path.display(), %error, "failed to write segment index; it will be rebuilt at the next startup");
             }
         }
         BackgroundJob::Recycle { segment, indexes } => {
-            // After a failure nothing is written any more. The next start removes what the journal says is freed.
+            // Never write after a fatal error. The next startup removes the segments that the journal records as freed.
             if store.fatal.get().is_some() {
                 return;
             }
-            // The indexes first: a crash in between leaves a segment that the next start removes with what belongs to it.
+            // Remove the indexes first. If a crash leaves the segment behind, the next startup removes it.
             for path in &indexes {
                 secondary_index::remove_file(fs, path);
             }
@@ -70,16 +70,16 @@ fn perform(store: &StoreShared, job: BackgroundJob) {
             if !segment.begin() {
                 return;
             }
-            // A file that is not made here is made by the flusher, which reports why that fails.
-            let made = match store.fatal.get() {
+            // If this fails, the flusher creates the file itself and reports any error.
+            let file = match store.fatal.get() {
                 Some(_) => None,
-                None => preallocated::make(fs, &store.pool, &path, segment_bytes)
+                None => preallocated::preallocate(fs, &store.pool, &path, segment_bytes)
                     .inspect_err(|error| {
-                        tracing::warn!(path = %path.display(), %error, "failed to preallocate a segment; the flusher makes it when it is needed");
+                        tracing::warn!(path = %path.display(), %error, "failed to preallocate a segment; it will be created when needed");
                     })
                     .ok(),
             };
-            segment.finish(made);
+            segment.finish(file);
         }
     }
 }

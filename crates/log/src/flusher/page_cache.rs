@@ -1,11 +1,13 @@
-//! How much of the written log the operating system may keep in memory. Unbounded, the page cache takes ever more
-//! pages, whose first use is dear, and evicts what others need. Bounded, the same pages are used again and again.
+//! Limits how much written log data stays in the page cache.
+//!
+//! Without a limit, the page cache keeps allocating new pages, which are expensive on first use, and evicts data that
+//! other readers need. With a limit, the same pages are reused.
 
 use std::collections::VecDeque;
 
 use crate::written::WrittenRange;
 
-/// Written ranges of all logs of a data directory that are still in the page cache, oldest first.
+/// The written ranges, across all logs in a data directory, that are still in the page cache. Oldest first.
 pub(crate) struct PageCache {
     bytes_max: u64,
     bytes: u64,
@@ -25,7 +27,7 @@ impl PageCache {
         }
     }
 
-    /// The oldest range, if more than the limit is cached.
+    /// Removes and returns the oldest range if the limit is exceeded.
     pub(crate) fn take_excess(&mut self) -> Option<WrittenRange> {
         let excess = self.ranges.pop_front_if(|_| self.bytes > self.bytes_max)?;
         self.bytes -= excess.bytes();

@@ -1,5 +1,5 @@
-//! Requests that wait for the flusher, bounded in bytes. The requests of one log keep their order; a vote overtakes
-//! the requests of other logs.
+//! The flusher's request queue, which is bounded in bytes. Each log's requests stay in order, but a vote overtakes the
+//! requests of other logs.
 
 use std::{
     collections::VecDeque,
@@ -18,42 +18,42 @@ use crate::{
     segment::active::LogEnd,
 };
 
-/// Bytes that one round writes, but for the frames of one request, which are never divided. A vote waits for one round
-/// of other logs at most: 80 ms on a disk of 100 MB/s.
+/// The maximum number of bytes written per round, unless a single request is larger. A vote waits for at most one round
+/// of other logs' writes, which takes 80 ms at 100 MB/s.
 const ROUND_BYTES_MAX: u64 = 8 * 1024 * 1024;
-/// A request that waits longer means that the disk is stalled.
+/// The disk is considered stalled when a request has waited this long.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
-/// Called once, on the flusher's worker, when the request is durable or has failed for good; in the order of
-/// submission for the requests of one log. Must not block.
+/// A callback that runs on the flusher when a request is durable or has failed permanently. Each log's callbacks run in
+/// submission order. Must not block.
 pub type OnDurable = Box<dyn FnOnce(Result<(), Fatal>) + Send>;
 
-/// Called once, on any thread. Must not block.
+/// A callback that runs when the queue has capacity. May run on any thread and must not block.
 pub type OnRoom = Box<dyn FnOnce() + Send>;
 
-/// Called once, on any thread, when nobody touches the files of a log any more. Dropped if the store closes before. Must
-/// not block.
+/// A callback that runs when a log's files are no longer in use. May run on any thread and must not block. It is
+/// dropped without being called if the store closes first.
 pub type OnReleased = Box<dyn FnOnce() + Send>;
 
 pub(crate) enum Work {
-    /// The log was opened and ends here. None once the flusher has taken it.
+    /// Registers a newly opened log and its end. `None` after the flusher has taken the value.
     Open(Option<LogEnd>),
     Append(Vec<Frame>),
     Vote(Vec<u8>),
-    /// Keep frames up to this index; None keeps none.
+    /// Keeps the frames up to and including this index. `None` removes all frames.
     Truncate(Option<u64>),
     Purge {
         position: Position,
         start_offset: u64,
     },
-    /// Forget all frames and continue after this position.
+    /// Discards all frames and continues after this position.
     Restart {
         position: Position,
         start_offset: u64,
     },
-    /// The caller could not read what it needed.
+    /// Fails the store, because the caller could not read data that the request needed.
     Fail(Fatal),
-    /// The last work of a log. None once the flusher has taken it.
+    /// The final request for a log. `None` after the flusher has taken the callback.
     Release(Option<OnReleased>),
 }
 
@@ -61,9 +61,9 @@ pub(crate) struct Request {
     pub(crate) log: Arc<LogShared>,
     pub(crate) work: Work,
     pub(crate) on_durable: OnDurable,
-    /// Time of the submission by the monotonic clock.
+    /// The monotonic time at which the request was submitted.
     submitted_at: Duration,
-    /// Bytes that the work takes on disk.
+    /// The size of the request on disk.
     bytes: u64,
 }
 
@@ -84,9 +84,9 @@ impl Request {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stop {
-    /// Flush, then record a clean stop.
+    /// Flush, then record a clean shutdown.
     Clean,
-    /// Flush only: the last user of the store dropped it.
+    /// Flush only, because the last handle to the store was dropped.
     Dropped,
 }
 
@@ -96,7 +96,7 @@ pub(crate) struct Batch {
     pub(crate) bytes: u64,
 }
 
-/// Step of the flusher after a round.
+/// What the flusher does after a round.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AfterRound {
     TakeMore,
@@ -107,15 +107,15 @@ pub(crate) enum AfterRound {
 #[derive(Default)]
 struct Waiting {
     requests: VecDeque<Request>,
-    /// Ids of the logs with a vote in `requests`.
+    /// The IDs of the logs that have a vote in `requests`.
     voting: Vec<u32>,
     /// Bytes that are queued or being written.
     unfinished_bytes: u64,
-    /// Submission of the oldest request that is being written.
+    /// The submission time of the oldest request that is being written.
     writing_since: Option<Duration>,
     is_stall_reported: bool,
     stop: Option<Stop>,
-    waiting_for_room: Vec<OnRoom>,
+    waiting_for_capacity: Vec<OnRoom>,
 }
 
 impl Waiting {
@@ -127,7 +127,7 @@ impl Waiting {
         }
     }
 
-    /// How long the oldest request has waited at `now`. Warns once per stall.
+    /// Returns how long the oldest request has waited as of `now`. Logs a warning once per stall.
     fn oldest_wait(&mut self, now: Duration) -> Duration {
         let waited = self.oldest_submission().map_or(Duration::ZERO, |since| now.saturating_sub(since));
         if waited > STALLED_AFTER && !self.is_stall_reported {
@@ -136,7 +136,7 @@ impl Waiting {
             tracing::warn!(
                 waited_ms,
                 unfinished_bytes = self.unfinished_bytes,
-                "the disk does not keep up; appends and votes wait for it"
+                "disk is stalled, delaying appends and votes"
             );
         }
         waited
@@ -147,7 +147,7 @@ pub(crate) struct RequestQueue {
     bytes_max: u64,
     waiting: Mutex<Waiting>,
     flusher: OnceLock<WorkerHandle>,
-    /// Durations of the syncs that appends of the queue have waited for.
+    /// The durations of the syncs that appends waited for.
     pub(crate) syncs: Histogram,
 }
 
@@ -157,27 +157,26 @@ impl RequestQueue {
     }
 
     pub(crate) fn start(&self, flusher: WorkerHandle) {
-        assert!(self.flusher.set(flusher).is_ok(), "one flusher serves a queue");
+        assert!(self.flusher.set(flusher).is_ok(), "the flusher was started twice");
     }
 
     pub(crate) fn flusher(&self) -> Option<&WorkerHandle> {
         self.flusher.get()
     }
 
-    /// Calls `on_room` once less than the limit is queued or being written, or the store is closed.
+    /// Calls the callback as soon as the bytes queued or being written are below the limit, or the store is closed.
     pub(crate) fn when_room(&self, on_room: OnRoom) {
         let mut waiting = self.waiting.lock();
         if waiting.unfinished_bytes >= self.bytes_max && waiting.stop.is_none() {
-            waiting.waiting_for_room.push(on_room);
+            waiting.waiting_for_capacity.push(on_room);
             return;
         }
         drop(waiting);
         on_room();
     }
 
-    /// # Errors
-    /// Gives the request back if the store is closed.
-    #[expect(clippy::result_large_err, reason = "a refused request goes back to its sender as it came")]
+    /// Queues a request, or returns it as the error if the store is closed.
+    #[expect(clippy::result_large_err, reason = "a rejected request is returned to the caller")]
     pub(crate) fn push(&self, request: Request) -> Result<(), Request> {
         let mut waiting = self.waiting.lock();
         if waiting.stop.is_some() {
@@ -189,9 +188,9 @@ impl RequestQueue {
         }
         let now = request.submitted_at;
         waiting.requests.push_back(request);
-        // Requests are pushed while the disk stalls; the flusher cannot report a stall that it is stuck in.
+        // Check for a stall here, because the flusher cannot report one while it is blocked on the disk.
         waiting.oldest_wait(now);
-        // The flusher takes all that is there or comes back for the rest, so one notification is enough.
+        // The flusher keeps running until the queue is empty, so only the first request needs to wake it.
         let is_first = waiting.requests.len() == 1;
         drop(waiting);
         if is_first {
@@ -203,7 +202,7 @@ impl RequestQueue {
     pub(crate) fn stop(&self, stop: Stop) {
         let mut waiting = self.waiting.lock();
         waiting.stop.get_or_insert(stop);
-        let ready = std::mem::take(&mut waiting.waiting_for_room);
+        let ready = std::mem::take(&mut waiting.waiting_for_capacity);
         drop(waiting);
         self.notify();
         ready.into_iter().for_each(|on_room| on_room());
@@ -213,24 +212,24 @@ impl RequestQueue {
         self.waiting.lock().stop.is_some()
     }
 
-    /// How long the oldest request that is not durable yet has waited at `now`.
+    /// Returns how long the oldest request that is not yet durable has waited as of `now`.
     pub(crate) fn oldest_wait(&self, now: Duration) -> Duration {
         self.waiting.lock().oldest_wait(now)
     }
 
-    /// The requests of the next round; none if nothing is queued. `finish` must follow.
+    /// Takes the requests for the next round, if any. The caller must call `finish` afterwards.
     pub(crate) fn take(&self) -> Batch {
         let mut waiting = self.waiting.lock();
         let requests =
             if waiting.voting.is_empty() { take_oldest(&mut waiting) } else { take_voting(&mut waiting) };
-        // The requests have left the queue and are not durable: a stall while they are written counts from here.
+        // These requests leave the queue but are not durable yet, so keep tracking their age to detect stalls.
         waiting.writing_since = requests.iter().map(|request| request.submitted_at).min();
         drop(waiting);
         let bytes = requests.iter().map(|request| request.bytes).sum();
         Batch { requests, bytes }
     }
 
-    /// Makes room for what the finished requests took.
+    /// Releases the capacity that the finished requests occupied.
     pub(crate) fn finish(&self, bytes: u64, now: Duration) -> AfterRound {
         let mut waiting = self.waiting.lock();
         assert!(bytes <= waiting.unfinished_bytes, "invariant violation: more bytes finished than queued");
@@ -238,18 +237,18 @@ impl RequestQueue {
         waiting.writing_since = None;
         if waiting.is_stall_reported && waiting.oldest_wait(now) <= STALLED_AFTER {
             waiting.is_stall_reported = false;
-            tracing::info!("the disk keeps up again");
+            tracing::info!("disk is no longer stalled");
         }
         let after = match waiting.stop {
             _ if !waiting.requests.is_empty() => AfterRound::TakeMore,
             Some(stop) => AfterRound::Stop(stop),
             None => AfterRound::Wait,
         };
-        if waiting.waiting_for_room.is_empty() || waiting.unfinished_bytes >= self.bytes_max {
+        if waiting.waiting_for_capacity.is_empty() || waiting.unfinished_bytes >= self.bytes_max {
             return after;
         }
-        let ready = std::mem::take(&mut waiting.waiting_for_room);
-        // Called without the lock: a callback may append at once.
+        let ready = std::mem::take(&mut waiting.waiting_for_capacity);
+        // Release the lock first, because a callback may append immediately.
         drop(waiting);
         ready.into_iter().for_each(|on_room| on_room());
         after
@@ -262,7 +261,7 @@ impl RequestQueue {
     }
 }
 
-/// The oldest requests, up to the bytes of a round.
+/// Takes the oldest requests, up to `ROUND_BYTES_MAX`.
 fn take_oldest(waiting: &mut Waiting) -> Vec<Request> {
     let mut bytes = 0;
     let fits = |request: &Request| {
@@ -275,9 +274,10 @@ fn take_oldest(waiting: &mut Waiting) -> Vec<Request> {
     waiting.requests.drain(..count).collect()
 }
 
-/// The requests of the logs that vote, each log's in their order, up to its last vote. An append of the same log that
-/// was submitted before the vote is not overtaken: openraft tracks the IO of one group as one sequence, and takes
-/// a callback out of order for a bug.
+/// Takes the requests of each log that has a pending vote, in order, up to and including that log's last vote.
+///
+/// A vote never overtakes an earlier append to the same log, because openraft tracks a group's I/O as one sequence and
+/// treats an out-of-order callback as a bug.
 fn take_voting(waiting: &mut Waiting) -> Vec<Request> {
     let voting = std::mem::take(&mut waiting.voting);
     let (mut taken, mut left) = (Vec::new(), VecDeque::with_capacity(waiting.requests.len()));

@@ -1,5 +1,5 @@
-//! Syncs the dirty files of a round: one inline, several at the same time on a few workers that start when they are
-//! first needed. Where only one worker runs at a time, all are synced inline.
+//! Syncs a round's dirty files. A single file is synced inline, and several files are synced concurrently on workers
+//! that start on first use. If the environment has no parallelism, all files are synced inline.
 
 use std::{collections::VecDeque, io, sync::Arc};
 
@@ -8,7 +8,7 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::{error::Fatal, written::DirtyFile};
 
-/// Workers beside the flusher. They only wait for the disk.
+/// The maximum number of sync workers in addition to the flusher. They spend their time waiting for the disk.
 const WORKERS_MAX: usize = 7;
 
 pub(crate) struct Syncers {
@@ -36,7 +36,7 @@ impl Syncers {
         Self { environment, shared: Arc::default(), workers: Vec::new() }
     }
 
-    /// All files are durable at return, or the first failure is returned after all were tried once.
+    /// Syncs all files. Attempts each file once, even if another fails, and returns the first error.
     pub(crate) fn sync_all(&mut self, mut dirty: Vec<DirtyFile>) -> Result<(), Fatal> {
         let Some(own) = dirty.pop() else { return Ok(()) };
         if dirty.is_empty() {
@@ -49,7 +49,7 @@ impl Syncers {
         let first = own.sync();
         while self.shared.sync_next() {}
         let mut syncs = self.shared.syncs.lock();
-        // Nothing runs here where workers share one thread: the flusher has synced every file itself.
+        // In a single-threaded environment this never waits, because the flusher has synced every file itself.
         while syncs.running > 0 {
             self.shared.finished.wait(&mut syncs);
         }
@@ -88,14 +88,14 @@ impl Worker for SyncWorker {
 }
 
 impl SharedSyncs {
-    /// False if no file is waiting.
+    /// Syncs the next waiting file. Returns false if there is none.
     fn sync_next(&self) -> bool {
         let mut syncs = self.syncs.lock();
         let Some(dirty) = syncs.waiting.pop_front() else { return false };
         syncs.running += 1;
         drop(syncs);
         let result = dirty.sync();
-        // Dropped before the flusher goes on: a file counts as unread once nobody but its owner holds it.
+        // Drop the file before the flusher continues. A file is reused only when its owner holds the last reference.
         drop(dirty);
         let mut syncs = self.syncs.lock();
         syncs.running -= 1;

@@ -1,6 +1,7 @@
-//! Taking frames away: truncation from the end, purge from the start, and restarting behind a snapshot. The journal
-//! says so durably before a file is touched, so no crash brings the frames back or leaves a hole. The files of freed
-//! segments are recycled by the background worker.
+//! Removes frames by truncating the end of a log, purging its start, or restarting it after a snapshot.
+//!
+//! Each removal is recorded durably in the journal before any file changes, so a crash can neither restore the frames
+//! nor leave a gap. The background worker recycles the freed segment files.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use crate::{
     store::shared::StoreShared,
 };
 
-/// One log that loses frames. Every earlier append of it has been published.
+/// A removal of frames from one log. All earlier appends to the log have been published.
 pub(super) struct FrameRemoval<'a> {
     pub(super) store: &'a StoreShared,
     pub(super) log: Arc<LogShared>,
@@ -26,15 +27,16 @@ pub(super) struct FrameRemoval<'a> {
 }
 
 impl FrameRemoval<'_> {
-    /// Ends the log after `index`; None leaves no frame.
+    /// Truncates the log after `index`. `None` removes all frames.
     pub(super) fn truncate(self, index: Option<u64>) -> Result<(), Fatal> {
         let next_segment = self.writer.next_segment;
         let freed = match self.log.segment_to_truncate(index) {
             None => {
                 let truncation = Truncation { segment: SegmentNumber::NONE, byte: 0, next_segment };
-                // The mark goes with the frames: a start that found the mark without them would report a loss.
+                // Clear the sync mark too. Otherwise recovery would report the removed frames as lost.
                 self.record(|facts| (facts.truncation, facts.sync_mark) = (Some(truncation), None))?;
-                // The next frame rolls into a segment of its own: appended to the old one, it would be dead with that one's number.
+                // Start a new segment for the next frame. The old segment's number is now dead, so recovery would
+                // discard frames appended to it.
                 self.writer.active = None;
                 self.log.take_segments()
             }
@@ -53,8 +55,8 @@ impl FrameRemoval<'_> {
                 let mark = extent.mark(number);
                 self.record(|facts| (facts.truncation, facts.sync_mark) = (Some(truncation), mark))?;
                 let freed = self.log.truncate_segments(number, extent);
-                // Bytes behind the end carry the segment's own nonce and chain: frames written over their start could
-                // lead into them. So the segment takes no more frames.
+                // The truncated frames remain in the file with a valid nonce and chain, so new frames written over them
+                // could chain into them. Never append to this segment again.
                 self.writer.active =
                     self.log.with_newest(|newest| ActiveSegment::of(newest, Continuation::Truncated));
                 freed
@@ -65,20 +67,20 @@ impl FrameRemoval<'_> {
         assert!(
             self.writer.previous.map(|previous| previous.index)
                 <= index.max(purged.map(|purged| purged.index)),
-            "invariant violation: the log goes on after {index:?}"
+            "invariant violation: the log continues after truncation at {index:?}"
         );
         self.recycle(freed);
         Ok(())
     }
 
-    /// Frees segments wholly at or below `position`, but never the newest.
+    /// Frees the segments that end at or below `position`, except the newest segment.
     pub(super) fn purge(self, position: Position, start_offset: u64) -> Result<(), Fatal> {
-        // Durable before a file goes: a start that missed the files and did not know the purge point would take the log for
-        // damaged.
+        // Record the purge point before deleting any file. Otherwise recovery would report the missing files as
+        // corruption.
         self.record(|facts| {
             assert!(
                 facts.purged.is_none_or(|purged| purged.index <= position.index),
-                "invariant violation: the purge point falls from {:?} to {position:?}",
+                "invariant violation: the purge point moved back from {:?} to {position:?}",
                 facts.purged
             );
             (facts.purged, facts.start_offset) = (Some(position), start_offset);
@@ -88,11 +90,12 @@ impl FrameRemoval<'_> {
         Ok(())
     }
 
-    /// Empties the log, which goes on after `position`.
+    /// Empties the log and continues it after `position`.
     pub(super) fn restart(self, position: Position, start_offset: u64) -> Result<(), Fatal> {
         let truncation =
             Truncation { segment: SegmentNumber::NONE, byte: 0, next_segment: self.writer.next_segment };
-        // One record for both: between two, a crash would leave frames below the new start that a start reads as the log.
+        // Use one record for both changes. A crash between two records would leave frames below the new start that
+        // recovery treats as part of the log.
         self.record(|facts| {
             (facts.purged, facts.start_offset) = (Some(position), start_offset);
             (facts.truncation, facts.sync_mark) = (Some(truncation), None);
@@ -104,7 +107,7 @@ impl FrameRemoval<'_> {
         Ok(())
     }
 
-    /// Durable at return, before any file is touched.
+    /// Durably records a change in the journal. Must be called before any file is modified.
     fn record(&self, change: impl FnOnce(&mut LogFacts)) -> Result<(), Fatal> {
         let mut journal = self.store.journal.lock();
         let mut facts = journal.facts(self.log.id).clone();
@@ -113,19 +116,19 @@ impl FrameRemoval<'_> {
         journal.sync()
     }
 
-    /// Hands freed segments to the background worker, one job each, so that freeing many stalls no other log.
+    /// Passes freed segments to the background worker, one job each, so that freeing many segments stalls no other log.
     ///
-    /// The journal has the truncation or purge durably, and a freed number is never used again. So a segment that
-    /// is still there after a crash, whatever the order, is dead to the next start: above the truncated segment and
-    /// below `next_segment`, or not reached by the chain of headers that starts from the newest segment and ends at
-    /// the purge point. A later truncation cannot revive it: `next_segment` never falls, and what lies below the
-    /// segment of a later truncation is reached by the chain or dead.
+    /// The truncation or purge is already durable in the journal, and segment numbers are never reused. Recovery
+    /// therefore treats any freed segment that survives a crash as dead: its number is between the truncated segment
+    /// and `next_segment`, or it is not on the header chain from the newest segment to the purge point. A later
+    /// truncation cannot revive it, because `next_segment` never decreases and every segment below the later truncation
+    /// is either on the chain or dead.
     fn recycle(&self, freed: Vec<Segment>) {
         for segment in freed {
             let number = segment.header.number;
             assert!(
                 number < self.writer.next_segment,
-                "invariant violation: segment {number} is yet to come"
+                "invariant violation: freed segment {number} has not been created yet"
             );
             let mut indexes = vec![self.log.dir.join(number.index_file())];
             indexes.extend(self.log.forget_index(number));

@@ -1,4 +1,4 @@
-//! File descriptors that are kept for the log: whatever else the process opens, the log can open its next file.
+//! A reserve of file descriptors that lets the log open files after the rest of the process has exhausted the limit.
 
 use std::{fs, io, path::Path, thread, time::Duration};
 
@@ -6,16 +6,17 @@ use parking_lot::Mutex;
 
 use crate::error::is_files_exhausted;
 
-/// More than a roll, a checkpoint and a rewrite of the journal open at once.
+/// More descriptors than a segment roll, a checkpoint and a journal rewrite need concurrently.
 const RESERVE_MAX: usize = 16;
-/// Wait for a descriptor when the reserve is used up, too.
+/// How long to wait for a descriptor after the reserve is exhausted.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Open files without a use. Descriptors belong to the process, so there is one reserve for all its logs.
+/// Open files that only hold the descriptors. The limit is per process, so all logs share one reserve.
 static RESERVE: Mutex<Vec<fs::File>> = Mutex::new(Vec::new());
 
-/// Calls `open` until it gets a descriptor: at the cost of the reserve first, then after others have closed theirs.
+/// Retries `open` while descriptors are exhausted, first by releasing reserved ones and then by waiting up to
+/// `WAIT_MAX` for other code to close some.
 pub(super) fn with_reserve<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let mut waited = Duration::ZERO;
     loop {
@@ -28,7 +29,10 @@ pub(super) fn with_reserve<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T>
                     return Err(error);
                 }
                 waited += PAUSE;
-                #[expect(clippy::disallowed_methods, reason = "whoever closes a descriptor tells nobody")]
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "there is no notification when a descriptor is closed"
+                )]
                 thread::sleep(PAUSE);
             }
             opened => {
@@ -41,7 +45,7 @@ pub(super) fn with_reserve<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T>
     }
 }
 
-/// Takes descriptors into the reserve as long as there are any.
+/// Refills the reserve as far as descriptors are available.
 fn fill() {
     let mut reserve = RESERVE.lock();
     while reserve.len() < RESERVE_MAX

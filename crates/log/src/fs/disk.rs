@@ -1,4 +1,4 @@
-//! The machine's own files.
+//! The real file system.
 use std::{
     fs,
     io::{self, IoSlice},
@@ -11,11 +11,11 @@ use std::{
 
 use super::{DirectoryLock, File, FileSystem, descriptors, read_fully, write_fully};
 
-/// Parts that the kernel takes in one call.
+/// The maximum number of buffers in one vectored write.
 #[cfg(target_os = "linux")]
 const PARTS_MAX: usize = 1024;
 
-/// The machine's own files.
+/// The operating system's file system.
 pub struct DiskFileSystem;
 
 struct DiskFile {
@@ -64,7 +64,7 @@ impl File for DiskFile {
 
     #[cfg(target_os = "linux")]
     fn drop_cached(&self, range: Range<u64>) -> io::Result<()> {
-        // A length of zero would mean all that follows.
+        // To `fadvise`, a length of zero means the rest of the file.
         let Some(length) = NonZero::new(range.end.saturating_sub(range.start)) else { return Ok(()) };
         Ok(rustix::fs::fadvise(&self.file, range.start, Some(length), rustix::fs::Advice::DontNeed)?)
     }
@@ -76,7 +76,7 @@ impl File for DiskFile {
 }
 
 impl DiskFile {
-    /// All but the first `skipped` bytes of `parts`, the first of which belongs at `at`.
+    /// Writes `parts`, which start at byte `at` of the file, except for their first `skipped` bytes.
     fn write_rest_at(&self, parts: &[IoSlice<'_>], skipped: usize, at: u64) -> io::Result<()> {
         let mut start = 0;
         for part in parts {

@@ -1,8 +1,8 @@
-//! Files in memory, for tests: the file system knows what was synced, leaves any chosen part of the rest after a crash,
-//! fails on demand, and can be taken back to any earlier operation.
+//! An in-memory file system for tests. It tracks what has been synced, simulates crashes that keep any chosen subset of
+//! the unsynced changes, injects faults, and can be rewound to any earlier operation.
 //!
-//! Harsher than a real disk: a name, of a file or a directory, is durable only once the directory that holds the name
-//! was synced, and a directory that is lost takes everything in it along.
+//! It is stricter than a real file system: a directory entry is durable only after its parent directory is synced, and
+//! losing a directory loses everything in it.
 mod disk;
 mod faults;
 mod pages;
@@ -24,70 +24,70 @@ pub use faults::Failure;
 use faults::SyncFault;
 pub use pages::PageUse;
 
-/// Clones share the same files.
+/// An in-memory file system. Clones share the same files.
 #[derive(Clone, Default)]
 pub struct MemoryFileSystem {
     disk: Arc<Mutex<Disk>>,
 }
 
 impl MemoryFileSystem {
-    /// The file system that a restart finds after a crash now: everything that was synced, and of the rest what `keep`
-    /// says, asked in the order in which it was done. `self` stays as it is.
+    /// Returns a copy of the file system as it would be after a crash. Synced changes survive. `keep` is called for
+    /// each unsynced change, in order, to decide how much of it survives.
     pub fn crashed(&self, keep: impl FnMut(Unsynced) -> Keep) -> Self {
         Self { disk: Arc::new(Mutex::new(self.disk.lock().crashed(keep))) }
     }
 
-    /// How many operations changed this file system since it was made or crashed.
+    /// Returns the number of modifying operations since this file system was created or crashed.
     pub fn operations(&self) -> usize {
         self.disk.lock().operations()
     }
 
-    /// The file system as it was after its first `count` operations.
+    /// Returns a copy of the file system as it was after its first `count` operations.
     pub fn after(&self, count: usize) -> Self {
         Self { disk: Arc::new(Mutex::new(self.disk.lock().after(count))) }
     }
 
-    /// The write after `passing` more ones fails, and nothing of it is written.
+    /// Lets `passing` more writes succeed, then fails the next one without writing anything.
     pub fn fail_write(&self, passing: u64, failure: Failure) {
         self.disk.lock().faults.fail_write(passing, failure);
     }
 
-    /// The sync (of a file or a directory) after `passing` more ones fails. Whatever it should have made durable stays
-    /// readable until the crash and is lost then.
+    /// Lets `passing` more file or directory syncs succeed, then fails the next one. The changes that it covered stay
+    /// readable but are lost in a crash.
     pub fn fail_sync(&self, passing: u64, failure: Failure) {
         self.disk.lock().faults.fail_sync(passing, failure);
     }
 
-    /// The sync (of a file or a directory) after `passing` more ones lies: it succeeds, but whatever it should have
-    /// made durable is lost at the crash, whatever is synced later.
+    /// Lets `passing` more file or directory syncs succeed, then makes the next one falsely report success. The changes
+    /// that it covered are lost in a crash, even after later syncs.
     pub fn lie_at_sync(&self, passing: u64) {
         self.disk.lock().faults.lie_at_sync(passing);
     }
 
-    /// The call of any kind (reading, writing, syncing, opening, listing, naming) after `passing` more ones fails.
+    /// Lets `passing` more calls of any kind succeed, then fails the next one.
     pub fn fail_call(&self, passing: u64, failure: Failure) {
         self.disk.lock().faults.fail_call(passing, failure);
     }
 
-    /// True as long as a fault that was asked for has not happened.
+    /// Returns whether an injected fault is still pending.
     pub fn has_fault(&self) -> bool {
         self.disk.lock().faults.is_pending()
     }
 
-    /// From now on the system moves at most `bytes` at a time: a larger read or write takes several calls, and a crash
-    /// or a failure may come between two of them.
+    /// Limits each simulated system call to `bytes`. Larger reads and writes take several calls, and a crash or failure
+    /// can occur between them.
     pub fn shorten_transfers(&self, bytes: usize) {
         assert!(bytes > 0, "a transfer moves at least one byte");
         self.disk.lock().transfer_bytes_max = Some(bytes);
     }
 
-    /// From now on only `bytes` more fit in, and what files with a name give up; a write of more fails.
+    /// Sets the free space to `bytes`. Writes that exceed it fail, and removing files frees space.
     pub fn leave_free(&self, bytes: u64) {
         let mut disk = self.disk.lock();
         disk.capacity_bytes = Some(disk.used_bytes() + bytes);
     }
 
-    /// Inverts the bits of `mask` at `at`, behind everybody's back.
+    /// Corrupts a file by flipping the bits in `mask` at byte `at`.
     pub fn flip(&self, path: &Path, at: u64, mask: u8) {
         self.disk.lock().damage(path, |bytes| {
             let at = usize::try_from(at).expect("an offset in memory");
@@ -95,35 +95,35 @@ impl MemoryFileSystem {
         });
     }
 
-    /// Cuts the file to `length`, behind everybody's back.
+    /// Corrupts a file by truncating it to `length`.
     pub fn cut(&self, path: &Path, length: u64) {
         let length = usize::try_from(length).expect("a length in memory");
         self.disk.lock().damage(path, |bytes| bytes.truncate(length));
     }
 
-    /// From now on, and after any crash, no read that touches `range` succeeds.
+    /// Makes all reads that overlap `range` fail, including after a crash.
     pub fn fail_reads(&self, path: &Path, range: Range<u64>) {
         self.disk.lock().make_unreadable(path, range);
     }
 
-    /// Paths of all files, sorted.
+    /// Returns the sorted paths of all files.
     pub fn paths(&self) -> Vec<PathBuf> {
         self.disk.lock().paths()
     }
 
-    /// Content of a file as a reader sees it now.
+    /// Returns a file's current contents, including unsynced writes.
     pub fn content(&self, path: &Path) -> io::Result<Vec<u8>> {
         let disk = self.disk.lock();
         let number = disk.number(path)?;
         Ok(disk.view(number).to_vec())
     }
 
-    /// How often files and directories were synced.
+    /// Returns the number of file and directory syncs so far.
     pub fn syncs(&self) -> u64 {
         self.disk.lock().syncs
     }
 
-    /// Size and cost of the page cache that a system would have.
+    /// Returns statistics for the simulated page cache.
     pub fn pages(&self) -> PageUse {
         self.disk.lock().pages.usage()
     }
@@ -139,7 +139,7 @@ struct MemoryFile {
 }
 
 impl MemoryFile {
-    /// One system call.
+    /// Simulates one `read` system call.
     fn read_once(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {
         let mut disk = self.disk.lock();
         disk.faults.check_call()?;
@@ -153,13 +153,13 @@ impl MemoryFile {
         Ok(length)
     }
 
-    /// One system call.
+    /// Simulates one `write` system call.
     fn write_once(&self, bytes: &[u8], at: u64) -> io::Result<usize> {
         let mut disk = self.disk.lock();
         disk.faults.check_call()?;
         disk.faults.check_write()?;
         let bytes = &bytes[..disk.transfer_bytes_max.map_or(bytes.len(), |max| max.min(bytes.len()))];
-        disk.check_room(self.number, at + bytes.len() as u64)?;
+        disk.check_space(self.number, at + bytes.len() as u64)?;
         let length = disk.view(self.number).len() as u64;
         disk.pages.write(self.number, at..at + bytes.len() as u64, length);
         disk.perform(Operation::Write { number: self.number, at, bytes: Bytes::copy_from_slice(bytes) });
@@ -280,7 +280,7 @@ impl FileSystem for MemoryFileSystem {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut disk = self.disk.lock();
         disk.faults.check_call()?;
-        // The working directory is `.` to the system; an empty path is none.
+        // Like the real system call, accept `.` for the working directory but reject an empty path.
         if dir.as_os_str().is_empty() {
             return Err(io::Error::from(io::ErrorKind::NotFound));
         }

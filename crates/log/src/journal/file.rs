@@ -1,4 +1,5 @@
-//! The journal's file: a header, then records, each behind its length, checksum, number and synced length.
+//! The journal's file format: a header followed by records, each prefixed with its length, checksum, sequence number
+//! and synced length.
 
 use std::path::Path;
 
@@ -14,21 +15,21 @@ const RECORD_HEADER_BYTES: usize = 24;
 const RECORD_ALIGN: usize = 8;
 const RECORD_BYTES_MAX: usize = 1024 * 1024;
 
-/// A record's number and the length of the journal that was synced before the record was written.
+/// A record's sequence number, and the journal's synced length at the time the record was written.
 #[derive(Clone, Copy)]
 pub(super) struct Placement {
     pub(super) sequence: u64,
     pub(super) synced_byte: u64,
 }
 
-/// A record that proved itself.
+/// A record with a valid checksum.
 struct Framed {
     record: Record,
     placement: Placement,
     length: usize,
 }
 
-/// `synced_byte`: length up to which the journal was synced before it got its name.
+/// Encodes the file header. `synced_byte` is the length that is synced before the file is renamed into place.
 pub(super) fn header(nonce: u64, synced_byte: u64) -> Vec<u8> {
     let mut out = Writer::with_capacity(HEADER_BYTES);
     out.bytes(MAGIC).u32(VERSION).u32(0).u64(nonce).u64(synced_byte).u32(0);
@@ -38,7 +39,7 @@ pub(super) fn header(nonce: u64, synced_byte: u64) -> Vec<u8> {
     out.finish()
 }
 
-/// Length, checksum, number, synced length, then the record, padded.
+/// Encodes a record as its length, checksum, sequence number, synced length, contents and padding.
 pub(super) fn frame(record: &Record, placement: Placement, nonce: u64) -> Vec<u8> {
     let content = record.encode();
     assert!(
@@ -63,9 +64,9 @@ fn checksum(padded: &[u8], nonce: u64) -> u32 {
     hasher.finalize()
 }
 
-/// The record at the start of `bytes`; None if there is none that proves itself.
+/// Parses the record at the start of `bytes`. Returns `None` if it is invalid.
 fn parse(bytes: &[u8], nonce: u64) -> Option<Framed> {
-    let mut fields = Reader::new(bytes, "record of the journal");
+    let mut fields = Reader::new(bytes, "journal record");
     let content_bytes = fields.u32().ok()? as usize;
     let (recorded, sequence, synced_byte) = (fields.u32().ok()?, fields.u64().ok()?, fields.u64().ok()?);
     if content_bytes == 0 || content_bytes > RECORD_BYTES_MAX {
@@ -80,10 +81,7 @@ fn parse(bytes: &[u8], nonce: u64) -> Option<Framed> {
     Some(Framed { record, placement: Placement { sequence, synced_byte }, length })
 }
 
-/// All that the journal says.
-///
-/// # Errors
-/// If a record is damaged that was synced.
+/// Replays the journal. Fails if a synced record is corrupt.
 pub(super) fn read(path: &Path, bytes: &[u8]) -> Result<JournalContents, OpenError> {
     let Header { nonce, synced_byte } = read_header(path, bytes)?;
     let mut contents = JournalContents::default();
@@ -97,14 +95,14 @@ pub(super) fn read(path: &Path, bytes: &[u8]) -> Result<JournalContents, OpenErr
         sequence += 1;
         contents.apply(framed.record);
     }
-    // A torn tail has nothing intact behind it that was written after a sync of it.
+    // This is a torn tail only if neither the header nor a later valid record shows that it was synced.
     if greatest_synced_byte(bytes, at, nonce, synced_byte) > at as u64 {
-        return Err(OpenError::corrupt(path, at as u64, "damaged record that was synced"));
+        return Err(OpenError::corrupt(path, at as u64, "a synced record is invalid"));
     }
     Ok(contents)
 }
 
-/// The greatest length up to which the header, or an intact record at or after `from`, says that all was synced.
+/// Returns the greatest synced length stored in the header or in any valid record at or after `from`.
 fn greatest_synced_byte(bytes: &[u8], from: usize, nonce: u64, header_synced_byte: u64) -> u64 {
     let starts = (from..bytes.len()).step_by(RECORD_ALIGN);
     let synced_bytes =
@@ -118,9 +116,9 @@ struct Header {
 }
 
 fn read_header(path: &Path, bytes: &[u8]) -> Result<Header, OpenError> {
-    let damaged = || OpenError::corrupt(path, 0, "journal header is damaged");
+    let damaged = || OpenError::corrupt(path, 0, "invalid journal header");
     let header = bytes.get(..HEADER_BYTES).ok_or_else(damaged)?;
-    let mut fields = Reader::new(header, "header of the journal");
+    let mut fields = Reader::new(header, "journal header");
     let magic = fields.array();
     let version = fields.u32().map_err(|_| damaged())?;
     if magic == Ok(*MAGIC) && version > VERSION {

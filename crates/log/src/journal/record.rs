@@ -1,10 +1,11 @@
-//! The records of the journal and their bytes.
+//! Journal records and their encoding.
 
 use fanfare_codec::{Malformed, Reader, Writer};
 
 use crate::{frame::Position, segment::number::SegmentNumber};
 
-/// How far a log is known to be synced. A bad frame below the mark is corruption, above it a torn tail.
+/// The point up to which a log is known to be synced. An invalid frame below the mark is corruption, and one above it
+/// is a torn tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SyncMark {
     pub(crate) index: u64,
@@ -13,8 +14,8 @@ pub(crate) struct SyncMark {
     pub(crate) end_offset: u64,
 }
 
-/// The newest truncation: the log ends at `byte` of `segment` (0: the log is empty), and the segments above that one
-/// and below `next_segment` are dead.
+/// A log's latest truncation. It ended the log at `byte` of `segment`, or emptied the log if `segment` is 0. Segments
+/// numbered strictly between `segment` and `next_segment` are dead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Truncation {
     pub(crate) segment: SegmentNumber,
@@ -23,13 +24,13 @@ pub(crate) struct Truncation {
 }
 
 impl Truncation {
-    /// True if the truncation removed `segment`.
+    /// Returns whether the truncation removed `segment`.
     pub(crate) fn removes(&self, segment: SegmentNumber) -> bool {
         self.segment < segment && segment < self.next_segment
     }
 }
 
-/// All that must be known of a log beside its segments.
+/// The metadata that a log stores outside its segments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogFacts {
     pub(crate) id: u32,
@@ -46,9 +47,9 @@ pub(crate) struct LogFacts {
 pub(super) enum Record {
     Facts(LogFacts),
     SyncMarks(Vec<(u32, SyncMark)>),
-    /// The sync marks of these logs are their very ends.
+    /// A clean shutdown. The sync marks of these logs are their exact ends.
     CleanStop(Vec<u32>),
-    /// Says nothing but what every record's header says: how much was synced before.
+    /// An empty record, written only for the synced length in its header.
     Confirmation,
 }
 
@@ -89,7 +90,7 @@ impl Record {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let mut fields = Reader::new(bytes, "record of the journal");
+        let mut fields = Reader::new(bytes, "journal record");
         let record = match fields.u8()? {
             KIND_FACTS => Self::Facts(take_facts(&mut fields)?),
             KIND_SYNC_MARKS => {
@@ -105,7 +106,7 @@ impl Record {
                 Self::CleanStop((0..count).map(|_| fields.u32()).collect::<Result<_, _>>()?)
             }
             KIND_CONFIRMATION => Self::Confirmation,
-            _ => return Err(Malformed("kind of a journal record")),
+            _ => return Err(Malformed("journal record type")),
         };
         fields.finish()?;
         Ok(record)

@@ -1,4 +1,4 @@
-//! The journal by itself: what a crash leaves, and what damage to each bit does.
+//! Tests for the journal's behavior after crashes and bit flips.
 use super::*;
 use crate::{
     fs::{MemoryFileSystem, memory::Keep},
@@ -30,12 +30,12 @@ fn mark(segment: u64, byte: u64) -> SyncMark {
     SyncMark { index: byte / 10, segment: SegmentNumber(segment), byte, end_offset: byte / 5 }
 }
 
-/// The first record is synced by the flusher while another thread adds the second; the third tells what was synced.
-/// A crash then keeps the third alone of all that was not synced.
+/// Syncs one record while `meanwhile` appends more, then appends a confirmation. Simulates a crash that keeps only the
+/// confirmation out of all unsynced writes, and reopens the journal.
 fn reopened(meanwhile: impl FnOnce(&mut Journal)) -> Result<Journal, OpenError> {
     let (fs, mut journal) = journal();
     journal.record_facts(facts(1, 1)).expect("record");
-    let PendingSync { dirty, nonce, end_byte } = journal.pending_sync().expect("nothing is to be recorded");
+    let PendingSync { dirty, nonce, end_byte } = journal.pending_sync().expect("no marks are pending");
     dirty.file.sync().expect("sync");
     meanwhile(&mut journal);
     journal.note_synced(nonce, end_byte);
@@ -55,22 +55,22 @@ fn reopened(meanwhile: impl FnOnce(&mut Journal)) -> Result<Journal, OpenError> 
 #[test]
 fn a_record_added_during_a_sync_does_not_count_as_synced() {
     let journal = reopened(|journal| journal.record_facts(facts(2, 1)).expect("record"));
-    let journal = journal.expect("a torn end, no damage");
+    let journal = journal.expect("a torn tail is not corruption");
     assert!(journal.log("events-1").is_some() && journal.log("events-2").is_none());
 }
 
 #[test]
-fn a_sync_of_the_journal_covers_nothing_of_its_successor() {
+fn sync_does_not_cover_a_replacement_journal() {
     let journal = reopened(|journal| {
         let replaced = journal.nonce;
         while journal.nonce == replaced {
             journal.record_facts(facts(2, 1)).expect("record");
         }
     });
-    journal.expect("a torn end, no damage");
+    journal.expect("a torn tail is not corruption");
 }
 
-/// Votes, a mark and a confirmation, after a power loss.
+/// Returns a journal with votes, a sync mark and a confirmation, after a power loss.
 fn confirmed() -> MemoryFileSystem {
     let (fs, mut journal) = journal();
     for vote in 1..4 {
@@ -108,7 +108,7 @@ fn every_flipped_bit_of_a_confirmed_journal_is_harmless_or_reported() {
 }
 
 #[test]
-fn a_synced_end_is_recorded_with_the_next_sync() {
+fn sync_mark_is_recorded_with_the_next_sync() {
     let (fs, mut journal) = journal();
     journal.record_facts(facts(1, 1)).expect("record");
     journal.note_synced_ends(&[(1, mark(1, 600))]);
@@ -121,7 +121,7 @@ fn a_synced_end_is_recorded_with_the_next_sync() {
 }
 
 #[test]
-fn a_synced_end_noted_before_a_truncation_does_not_follow_it() {
+fn truncation_discards_a_pending_sync_mark() {
     let (fs, mut journal) = journal();
     journal.record_facts(facts(1, 1)).expect("record");
     journal.note_synced_ends(&[(1, mark(2, 900))]);
@@ -143,7 +143,7 @@ fn marks_of_many_logs_rarely_rewrite_the_journal() {
         journal.note_synced_ends(&marks);
     }
     journal.sync().expect("sync");
-    assert_eq!(journal.nonce, first, "a thousand rounds are one record");
+    assert_eq!(journal.nonce, first, "1000 rounds produce one record");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Questions of the secondary index to a log: the place of a range of frames, and the list of segments.
+//! Log queries used by the secondary index to locate frames and list segments.
 use std::ops::Range;
 
 use super::state::{LogShared, State};
@@ -9,22 +9,23 @@ use crate::{
 };
 
 impl LogShared {
-    /// The source of the frames at the start of `indexes`, up to the end of that source.
+    /// Locates the first frame in `indexes`. The result extends at most to the end of that frame's segment or the
+    /// cache.
     pub(crate) fn locate_keyed(&self, indexes: Range<u64>) -> Result<KeyedSource, ReadError> {
         self.state.lock().locate_keyed(indexes)
     }
 
-    /// The source of the newest frames below `end`, back to the start of that source.
+    /// Locates the last frame before `end`. The result extends back to the start of that frame's segment or the cache.
     pub(crate) fn locate_keyed_backwards(&self, end: u64) -> KeyedSource {
         self.state.lock().locate_keyed_backwards(end)
     }
 
-    /// The segment whose frames hold `offset`; None if memory holds it, or nothing does.
+    /// Returns the segment that contains `offset`, or `None` if the offset is cached or not in the log.
     pub(crate) fn locate_offset(&self, offset: u64) -> Option<SegmentRange> {
         self.state.lock().locate_offset(offset)
     }
 
-    /// Sequences of the sealed segments that are still to be indexed, oldest first.
+    /// Returns the numbers of the sealed segments that still need indexing, oldest first.
     pub(crate) fn unindexed(&self) -> Vec<SegmentNumber> {
         let state = self.state.lock();
         let sealed: Vec<SegmentRef> =
@@ -43,7 +44,7 @@ impl LogShared {
         self.state.lock().segments.back().filter(|segment| !segment.sealed).map(Segment::build_job)
     }
 
-    /// True if the log has `segment` with exactly that end.
+    /// Returns whether the log contains `segment` with exactly the same end.
     pub(crate) fn has_segment(&self, segment: &SegmentRef) -> bool {
         let state = self.state.lock();
         let found = state.segments.binary_search_by_key(&segment.number, |other| other.header.number);

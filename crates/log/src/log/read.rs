@@ -1,4 +1,4 @@
-//! Reading a log: from memory where the frames are cached, else from the segments, which hold all frames that are not.
+//! Reads frames from the tail cache, or from the segments if they are not cached.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -13,8 +13,8 @@ use crate::{
     segment::scanner::Scanner,
 };
 
-/// Frames that are on disk and not in memory. The range holds the file open, and a file that somebody holds is not
-/// recycled, so the frames stay readable whatever is purged.
+/// A range of uncached frames on disk. It holds the file open, which prevents the file from being reused, so the frames
+/// stay readable after a purge.
 pub(super) struct DiskRange {
     pub(super) file: Arc<dyn File>,
     pub(super) path: PathBuf,
@@ -36,7 +36,7 @@ struct Gathered {
 }
 
 impl Gathered {
-    fn has_room_for(&self, header: &FrameHeader) -> bool {
+    fn can_fit(&self, header: &FrameHeader) -> bool {
         self.frames.is_empty() || self.bytes + u64::from(header.payload_bytes) <= self.bytes_max
     }
 
@@ -45,14 +45,14 @@ impl Gathered {
         self.frames.push(frame);
     }
 
-    /// Takes the frames of `range` before `end` from `next` on, as far as there is room. The payload of the first one
-    /// without room is not read. Returns false if there was room for all.
+    /// Adds the frames of `range` in `next..end` until the byte limit is reached, and returns whether it was reached.
+    /// Does not read the payload of the first frame that does not fit.
     fn fill(&mut self, range: &DiskRange, next: u64, end: u64) -> Result<bool, ReadError> {
         let mut scanner = Scanner::new(Arc::clone(&range.file), range.start, range.end_byte);
         let end = range.end_index.min(end);
         while scanner.next_index() < end {
-            // The scan starts at an entry of the sparse index, at or before the first frame asked for.
-            let wanted = |header: &FrameHeader| header.position.index < next || self.has_room_for(header);
+            // The scan starts at a sparse index entry, which may precede the first requested frame.
+            let wanted = |header: &FrameHeader| header.position.index < next || self.can_fit(header);
             let scanned = scanner.next_if(wanted).map_err(|error| error.read_error(&range.path))?;
             let Some((frame, _)) = scanned else { return Ok(true) };
             if frame.header.position.index >= next {
@@ -108,7 +108,7 @@ impl State {
         if let Some(frames) = self.cache.read(from, end, bytes_max) {
             return Ok(Source::Memory(frames));
         }
-        // The log's first frame may stand at any index, so what lies before it reads as nothing.
+        // The log can start at any index, so reading before its first frame returns nothing.
         let Some(segment) = self.segment_at(from).filter(|segment| from < segment.extent.next_index()) else {
             return Ok(Source::Nothing);
         };
@@ -125,16 +125,15 @@ impl LogShared {
         let mut gathered = Gathered { frames: Vec::new(), bytes: 0, bytes_max };
         let mut next = from;
         loop {
-            // Located anew for each segment, and read without the lock: appends, truncations and purges go on meanwhile.
+            // Locate each segment separately and read it without the lock, so that writes can proceed concurrently.
             let located = self.state.lock().locate(next, end, bytes_max);
             let range = match located {
-                // Purged while the frames before were read: those are still true.
+                // A concurrent purge does not invalidate the frames that were already read.
                 Err(ReadError::Purged { .. }) if !gathered.frames.is_empty() => break,
                 Ok(Source::Nothing) => break,
                 Ok(Source::Memory(frames)) => {
                     let mut frames = frames.into_iter();
-                    while let Some(frame) = frames.next().filter(|frame| gathered.has_room_for(&frame.header))
-                    {
+                    while let Some(frame) = frames.next().filter(|frame| gathered.can_fit(&frame.header)) {
                         gathered.push(frame);
                     }
                     break;
@@ -168,15 +167,14 @@ impl LogShared {
 
     pub(super) fn index_of_time(&self, time_ms: u64) -> Result<Option<u64>, ReadError> {
         let mut after_segment = SegmentNumber::NONE;
-        // The segment scanned last without a find, and the first cached frame by then.
+        // The last segment that was scanned without a match, and the first cached index at that time.
         let mut scanned: Option<(SegmentNumber, Option<u64>)> = None;
         loop {
             let (number, first_cached, purged, range) = {
                 let state = self.state.lock();
                 let purged = state.purged_index();
                 let first_cached = state.cache.first_index();
-                // A scan ends where the cache begins. Frames evicted since then are on disk alone: the segment is scanned
-                // once more.
+                // A scan stops where the cache begins. If frames have been evicted since then, scan the segment again.
                 after_segment = match scanned {
                     Some((number, before)) if before == first_cached => number,
                     Some(_) | None => after_segment,
@@ -188,8 +186,8 @@ impl LogShared {
                         && first_cached.is_none_or(|cached| segment.header.first_index < cached)
                         && state.last.is_some_and(|last| segment.header.first_index <= last.index)
                 });
-                // Frames that are cached are read from memory alone: on disk there may be an older version of them, from
-                // before a truncation that the flusher has not reached.
+                // Always read cached frames from the cache. If a truncation is still queued, the disk may have an older
+                // version of them.
                 let Some(segment) = candidate else {
                     let mut cached = state.cache.iter().filter(|frame| frame.header.time_ms >= time_ms);
                     return Ok(cached.next().map(|frame| frame.header.position.index));
@@ -197,7 +195,7 @@ impl LogShared {
                 let start = segment.extent.entry_of_time(time_ms);
                 (segment.header.number, first_cached, purged, DiskRange::of(&state, segment, start))
             };
-            // The segment may begin with purged frames: a purge frees whole segments only.
+            // The segment may start with purged frames, because a purge frees only whole segments.
             let found = range.first_where(|frame| {
                 frame.header.time_ms >= time_ms && Some(frame.header.position.index) > purged
             })?;

@@ -1,27 +1,26 @@
-//! Reading headers of frames and the first bytes of their payloads, for rebuilding state at a start: a fraction of what
-//! reading whole frames costs.
+//! Reads frame headers and payload prefixes. This is much cheaper than reading whole frames, and is used to rebuild
+//! state at startup.
 use std::ops::{ControlFlow, Range};
 
 use super::{Log, read::Source};
 use crate::{error::ReadError, frame::FrameHeader, segment::header_scanner::HeaderScanner};
 
-/// Frames that are taken out of memory at once, in bytes of payload.
+/// The maximum payload bytes to take from the cache in one batch.
 const CACHED_BYTES_MAX: u64 = 1024 * 1024;
 
 impl Log {
-    /// Visits the frames of `indexes` in order, as far as there are any: their headers and the first bytes of their
-    /// payloads, as many as `prefix_bytes` asks for, or all of a shorter payload. Ends early when `visit` breaks.
-    /// Returns the index after the last visited frame. Blocking.
+    /// Visits the existing frames in `indexes` in order, passing each header and up to `prefix_bytes` bytes of its
+    /// payload. Stops early if `visit` breaks. Returns the index after the last visited frame. Blocking.
     ///
-    /// The rest of a payload is skipped on disk, and read through where skipping would cost more. So a gibibyte in
-    /// frames of 1 MiB costs a thousand small reads.
+    /// The rest of each payload is skipped unless reading it is cheaper, so scanning 1 GiB of 1 MiB frames takes about
+    /// a thousand small reads.
     ///
-    /// A header is proven: it continues the frame before it. The first bytes of a payload are **not**, because a frame
-    /// has one checksum for all of its payload: a caller that trusts them verifies them by a checksum of its own, or
-    /// reads the frame with [`Log::read`].
+    /// Headers are verified against the checksum chain. Payload prefixes are **not** verified, because the checksum
+    /// covers the whole payload. To trust a prefix, verify it with your own checksum or read the frame with
+    /// [`Log::read`].
     ///
     /// # Errors
-    /// If the range begins below the log's start, or a header cannot be read or is damaged.
+    /// Fails if the range starts in the purged part of the log, or if a header is unreadable or corrupt.
     pub fn scan_headers(
         &self,
         indexes: Range<u64>,
@@ -52,7 +51,7 @@ impl Log {
             while scanner.next_index() < end_index {
                 let frame = scanner.next(&prefix_bytes).map_err(|error| error.read_error(&range.path))?;
                 let Some((header, prefix)) = frame else { break };
-                // The scan starts at an entry of the sparse index, up to 256 frames before the first one asked for.
+                // The scan starts at a sparse index entry, up to 256 frames before the first requested frame.
                 if header.position.index < next {
                     continue;
                 }

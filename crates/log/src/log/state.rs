@@ -1,7 +1,7 @@
-//! State of one log, shared by readers and the flusher.
+//! The state of one log, shared by readers and the flusher.
 //!
-//! The caller's side moves first: appended frames are readable and truncations effective at once. The segments follow
-//! when the flusher has done the work.
+//! Appends and truncations are visible to readers immediately. The segments catch up when the flusher processes the
+//! request.
 
 use std::{
     collections::VecDeque,
@@ -27,13 +27,13 @@ use crate::{
     segment::{Segment, SegmentHeader, SegmentSpan, TruncationTarget},
 };
 
-/// Positions that bound a log. Indexes first..=last are readable.
+/// The bounds of a log. The frames after `purged`, up to and including `last`, are readable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
     pub purged: Option<Position>,
-    /// Position of the last frame; the purge point if there is none above it.
+    /// The position of the last frame, or the purge point if there are no frames after it.
     pub last: Option<Position>,
-    /// The last index known durable; 0 if none is.
+    /// The last index that is known to be durable, or 0 if there is none.
     pub synced_index: u64,
     pub start_offset: u64,
     pub next_offset: u64,
@@ -45,11 +45,11 @@ pub(crate) struct LogShared {
     pub(crate) name_checksum: u32,
     pub(crate) replica: u64,
     pub(crate) dir: PathBuf,
-    /// The answer, once somebody has asked. A crash leaves a torn tail of frames that were being written, and never of
-    /// what was recorded as synced. Damage within the 100 ms before a crash looks the same, though, and may have hit a
-    /// frame that was acknowledged.
+    /// The cached result of the torn tail check. A crash tears only frames that were being written, never frames below
+    /// the sync mark. However, corruption of frames written in the last 100 ms before a crash looks the same, and those
+    /// frames may have been acknowledged.
     pub(super) was_tail_torn: OnceLock<bool>,
-    /// The first damage that a read has met, with file and place.
+    /// The first corruption or I/O error that a read encountered, including its location.
     pub(super) damage: OnceLock<String>,
     pub(crate) secondary_index: SecondaryIndex,
     pub(super) state: Mutex<State>,
@@ -58,21 +58,21 @@ pub(crate) struct LogShared {
 pub(super) struct State {
     pub(super) purged: Option<Position>,
     pub(super) last: Option<Position>,
-    /// Last index known durable and not truncated since.
+    /// The last index that is known to be durable and has not been truncated.
     pub(super) flushed: Option<u64>,
     pub(super) start_offset: u64,
     pub(super) next_offset: u64,
     pub(super) vote: Option<Vec<u8>>,
     pub(super) roll: RollPolicy,
     pub(super) cache: TailCache,
-    /// Bytes behind the end at the start of this run, until something may be written over them.
+    /// The bytes after the recovered end of the log. Cleared by the first append, which may overwrite them.
     pub(super) torn_tail: Option<TornTail>,
-    /// Oldest first. The segments hold durable frames only. They may hold frames that a truncation under way is about to
-    /// remove, so readers stop at `last`.
+    /// Oldest first. Segments contain only durable frames, but these can include frames that a pending truncation will
+    /// remove, so readers must stop at `last`.
     pub(super) segments: VecDeque<Segment>,
-    /// Truncations and restarts that the flusher has not done yet.
+    /// The number of truncations and restarts that the flusher has not processed yet.
     pub(super) resets_pending: u32,
-    /// The log takes no more work: its files belong to the quarantine.
+    /// Whether the log rejects further writes because its files are being quarantined.
     pub(super) is_released: bool,
 }
 
@@ -104,20 +104,20 @@ impl State {
         self.last.map_or(0, |last| last.index + 1)
     }
 
-    /// The newest segment that begins at or below the index.
+    /// Returns the newest segment that starts at or before `index`.
     pub(super) fn segment_at(&self, index: u64) -> Option<&Segment> {
         let above = self.segments.partition_point(|segment| segment.header.first_index <= index);
         above.checked_sub(1).map(|place| &self.segments[place])
     }
 
-    /// The newest segment that begins at or below the offset.
+    /// Returns the newest segment that starts at or before `offset`.
     pub(super) fn segment_of_offset(&self, offset: u64) -> Option<&Segment> {
         let above = self.segments.partition_point(|segment| segment.header.base_offset <= offset);
         above.checked_sub(1).map(|place| &self.segments[place])
     }
 
-    /// First index that may not be read from this segment: cached frames may stand on disk in an older version, and
-    /// frames above the end are about to be truncated.
+    /// Returns the first index that must not be read from `segment`. The disk may hold older versions of cached frames,
+    /// and frames beyond the end of the log are about to be truncated.
     pub(super) fn readable_end(&self, segment: &Segment) -> u64 {
         let uncached = self.cache.first_index().unwrap_or(u64::MAX);
         segment.extent.next_index().min(uncached).min(self.end_index())
@@ -127,8 +127,8 @@ impl State {
         self.purged.map(|purged| purged.index)
     }
 
-    /// Takes frames out of the cache and keeps the store's sum of all caches true. The caller drops the frames after
-    /// unlocking.
+    /// Removes frames from the cache and updates the store-wide `total`. The caller should drop the returned frames
+    /// after releasing the lock.
     #[must_use]
     pub(super) fn uncache(
         &mut self,
@@ -143,7 +143,7 @@ impl State {
 }
 
 impl LogShared {
-    /// The log as readers share it, and its end as the flusher's writer needs it.
+    /// Returns the shared state of a recovered log, and the end position for its segment writer.
     pub(crate) fn new(
         facts: &LogFacts,
         dir: PathBuf,
@@ -153,7 +153,7 @@ impl LogShared {
         let Recovered { segments, next_segment, continuation, torn_tail } = recovered;
         let newest = segments.last();
         let written = newest.and_then(newest_position);
-        // A log that was restarted behind a snapshot may have no frame yet: it goes on after the purge point.
+        // A log that was restarted after a snapshot may have no frames yet. It continues after the purge point.
         let last = written.max_by_index(facts.purged);
         let first_offset = segments.first().map_or(facts.start_offset, |segment| segment.header.base_offset);
         let state = State {
@@ -185,8 +185,8 @@ impl LogShared {
         (log, end)
     }
 
-    /// The answer at the first call, kept from then on; false if that call comes after the first append. A replica of a
-    /// torn log does not vote before it has heard how far the logs of the others reach.
+    /// Checks for a torn tail and caches the result. Returns false if first called after an append. A replica with a
+    /// torn log does not vote until it has learned how far the other replicas' logs extend.
     pub(crate) fn was_tail_torn(&self) -> Result<bool, ReadError> {
         if let Some(known) = self.was_tail_torn.get() {
             return Ok(*known);
@@ -196,7 +196,8 @@ impl LogShared {
         Ok(*self.was_tail_torn.get_or_init(|| is_torn))
     }
 
-    /// Ends all work on the log after what is queued. `cached_bytes` counts the caches of all logs.
+    /// Rejects further writes and clears the cache. Queued writes still complete. `cached_bytes` is the store-wide
+    /// total.
     pub(crate) fn release(&self, cached_bytes: &AtomicU64) {
         let mut state = self.state.lock();
         state.is_released = true;
@@ -217,11 +218,11 @@ impl LogShared {
         self.state.lock().vote = Some(vote.to_vec());
     }
 
-    /// The frames are durable in the newest segment.
+    /// Adds frames that are now durable to the newest segment.
     pub(crate) fn publish(&self, placed: impl Iterator<Item = Placed>) {
         let mut state = self.state.lock();
-        // While a truncation is queued behind these frames, some of them are gone already for readers: `flushed` must not
-        // rise over the end that the truncation has set.
+        // If a truncation is queued after these frames, some of them are already hidden from readers, and `flushed`
+        // must not advance past the truncation point.
         let may_raise = state.resets_pending == 0;
         let mut bytes = 0;
         for placed in placed {
@@ -230,14 +231,15 @@ impl LogShared {
                 state.flushed = Some(placed.header.position.index);
             }
             let newest = state.segments.back_mut().expect("frames are placed in a segment");
-            // The extent and `flushed` rise under one lock: eviction trusts that a flushed frame is found on disk.
+            // Advance the extent and `flushed` under the same lock. Eviction relies on flushed frames being readable
+            // from disk.
             newest.extent.push(&placed);
         }
         drop(state);
         self.secondary_index.note_published(bytes);
     }
 
-    /// Index of the newest frame on disk.
+    /// Returns the index of the newest frame on disk.
     pub(crate) fn last_written(&self) -> u64 {
         let state = self.state.lock();
         state.segments.back().and_then(newest_position).map_or(0, |position| position.index)
@@ -249,7 +251,7 @@ impl LogShared {
         newest.extent.mark(newest.header.number)
     }
 
-    /// Header and index of the newest segment, which takes no more frames.
+    /// Seals the newest segment and returns its header and encoded index.
     pub(crate) fn seal_newest(&self) -> Option<(SegmentHeader, Vec<u8>)> {
         let mut state = self.state.lock();
         let newest = state.segments.back_mut()?;
@@ -264,7 +266,8 @@ impl LogShared {
         self.state.lock().segments.push_back(segment);
     }
 
-    /// The segment that a truncation after `index` ends in; None if no frame is left.
+    /// Returns the segment that becomes the newest when the log is truncated after `index`, or `None` if no frames
+    /// remain.
     pub(crate) fn segment_to_truncate(&self, index: Option<u64>) -> Option<TruncationTarget> {
         let state = self.state.lock();
         let above = state.segments.partition_point(|segment| Some(segment.header.first_index) <= index);
@@ -278,7 +281,7 @@ impl LogShared {
         })
     }
 
-    /// Makes the segment `number` the newest, ending as `extent` says; returns those that were newer.
+    /// Makes segment `number` the newest segment, with the given extent. Returns the segments removed after it.
     pub(crate) fn truncate_segments(&self, number: SegmentNumber, extent: Extent) -> Vec<Segment> {
         let mut state = self.state.lock();
         let kept = state.segments.partition_point(|segment| segment.header.number <= number);
@@ -295,13 +298,13 @@ impl LogShared {
         self.state.lock().segments.back().map(view)
     }
 
-    /// Takes all segments.
+    /// Removes and returns all segments.
     pub(crate) fn take_segments(&self) -> Vec<Segment> {
         self.state.lock().segments.drain(..).collect()
     }
 
-    /// Takes the segments wholly at or below `index`, but never the newest: the next frame goes there, and its header
-    /// leads a start to the end of the log.
+    /// Removes and returns the segments that end at or below `index`. Always keeps the newest segment, which receives
+    /// the next frame and whose header recovery needs to find the end of the log.
     pub(crate) fn free_up_to(&self, index: u64) -> Vec<Segment> {
         let mut state = self.state.lock();
         let purged = |segment: &Segment| segment.extent.last.is_some_and(|last| last.index <= index);
@@ -312,29 +315,29 @@ impl LogShared {
         freed
     }
 
-    /// A truncation or restart is done: what is left on disk ends at the position returned, or at `purged`.
+    /// Completes a truncation or restart. Returns the last position on disk, or `purged` if that is later.
     pub(crate) fn reset_done(&self, purged: Option<Position>) -> Option<Position> {
         let mut state = self.state.lock();
         let last = state.segments.back().and_then(newest_position).max_by_index(purged);
         state.resets_pending -= 1;
-        // A later truncation that is still queued has lowered `flushed` further; its own end raises it again.
+        // If another truncation is queued, it has lowered `flushed` further and will update it when it completes.
         if state.resets_pending == 0 {
             state.flushed = last.map(|last| last.index);
         }
         last
     }
 
-    /// Drops flushed frames up to `index` from memory. `cached_bytes` counts the caches of all logs.
+    /// Evicts the flushed frames up to `index` from the cache. `cached_bytes` is the store-wide total.
     pub(crate) fn evict(&self, cached_bytes: &AtomicU64, index: u64) {
         let mut state = self.state.lock();
-        // A frame leaves memory only when readers find it on disk. `flushed` and the segments change under one lock.
+        // Evict only frames that are readable from disk. `flushed` and the segments are updated under the same lock.
         let Some(flushed) = state.flushed else { return };
         let evicted = state.uncache(cached_bytes, |cache| cache.drop_up_to(flushed.min(index)));
         drop(state);
         drop(evicted);
     }
 
-    /// True if frames up to `index` may be in memory.
+    /// Returns whether any frame at or below `index` is cached.
     pub(crate) fn caches_up_to(&self, index: u64) -> bool {
         self.state.lock().cache.first_index().is_some_and(|first| first <= index)
     }
@@ -353,7 +356,7 @@ trait Latest {
 }
 
 impl Latest for Option<Position> {
-    /// The position with the higher index; `self` if both have the same.
+    /// Returns the position with the higher index, or `self` if the indexes are equal.
     fn max_by_index(self, other: Self) -> Self {
         match (self, other) {
             (Some(own), Some(other)) if other.index > own.index => Some(other),

@@ -1,7 +1,7 @@
-//! The newest frames of one log, in order and without a gap up to the last one.
+//! A cache of one log's newest frames, contiguous up to the end of the log.
 //!
-//! Removed frames are handed to the caller: freeing their buffers takes long, and a caller that holds a lock drops them
-//! after unlocking.
+//! Removed frames are returned to the caller. Freeing their buffers is slow, so the caller should drop them after
+//! releasing its lock.
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -13,7 +13,7 @@ pub(crate) struct TailCache {
     bytes: u64,
 }
 
-/// Memory of a frame beside its payload.
+/// The memory that a frame uses in addition to its payload.
 const FRAME_OVERHEAD_BYTES: u64 = 128;
 
 fn cost(frame: &Frame) -> u64 {
@@ -49,7 +49,7 @@ impl TailCache {
         self.frames.iter()
     }
 
-    /// Frames from `from` on and before `end`: at least one, then up to `bytes_max` of payload.
+    /// Returns the frames in `from..end`: at least one, and more while their payloads fit in `bytes_max`.
     pub(crate) fn read(&self, from: u64, end: u64, bytes_max: u64) -> Option<Vec<Frame>> {
         self.get(from)?;
         let skipped = usize::try_from(from - self.first_index()?).ok()?;
@@ -65,7 +65,7 @@ impl TailCache {
         Some(frames)
     }
 
-    /// The frame that holds `offset`.
+    /// Returns the frame that contains `offset`.
     pub(crate) fn find_offset(&self, offset: u64) -> Option<&Frame> {
         let above = self.frames.partition_point(|frame| frame.header.end_offset() <= offset);
         self.frames.get(above).filter(|frame| frame.header.base_offset <= offset)

@@ -1,4 +1,4 @@
-//! The files of a damaged log: read as far as the disk gives them, moved to the quarantine, replaced whole.
+//! File operations for repair: best-effort reads, quarantining and atomic replacement.
 use std::{
     io,
     path::{Path, PathBuf},
@@ -11,36 +11,36 @@ use crate::{
     store::sealed_file::{self, TEMPORARY_SUFFIX},
 };
 
-/// The directory that keeps damaged files.
+/// The directory where corrupt files are preserved.
 pub(super) struct Quarantine<'a> {
     pub(super) fs: &'a dyn FileSystem,
     pub(super) dir: PathBuf,
 }
 
 impl Quarantine<'_> {
-    /// Moves the file `name` of the directory `from` here; durable at return.
+    /// Durably moves the file `name` from the directory `from` into quarantine.
     pub(super) fn take(&self, from: &Path, name: &str) -> Result<(), Fatal> {
         let (path, to) = (from.join(name), self.free_name(name)?);
-        self.fs.rename(&path, &to).map_err(|error| Fatal::new("set aside", &path, &error))?;
+        self.fs.rename(&path, &to).map_err(|error| Fatal::new("quarantine", &path, &error))?;
         for dir in [self.dir.as_path(), from] {
             self.fs.sync_dir(dir).map_err(|error| Fatal::new("sync directory", dir, &error))?;
         }
         Ok(())
     }
 
-    /// Writes a copy under `name`; durable at return.
+    /// Durably writes `bytes` to a quarantine file named after `name`.
     pub(super) fn copy(&self, name: &str, bytes: &[u8]) -> Result<(), Fatal> {
         replace(self.fs, &self.free_name(name)?, bytes)
     }
 
-    /// Gives a file that is about to be replaced, and cannot be copied, another name here; durable at return.
+    /// Durably hard-links a file into quarantine. Used for a file that is about to be replaced but cannot be copied.
     pub(super) fn link(&self, from: &Path, name: &str) -> Result<(), Fatal> {
         let (path, to) = (from.join(name), self.free_name(name)?);
-        self.fs.link(&path, &to).map_err(|error| Fatal::new("set aside", &path, &error))?;
+        self.fs.link(&path, &to).map_err(|error| Fatal::new("quarantine", &path, &error))?;
         self.fs.sync_dir(&self.dir).map_err(|error| Fatal::new("sync directory", &self.dir, &error))
     }
 
-    /// An unused name. Its directory is durable at return.
+    /// Durably creates the quarantine directory and returns an unused path in it.
     fn free_name(&self, name: &str) -> Result<PathBuf, Fatal> {
         let Self { fs, dir } = self;
         fs.create_dir(dir).map_err(|error| Fatal::new("create directory", dir, &error))?;
@@ -54,22 +54,22 @@ impl Quarantine<'_> {
     }
 }
 
-/// Replaces the file at `path` whole; atomic, and durable at return.
+/// Atomically and durably replaces the file at `path`.
 pub(super) fn replace(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> Result<(), Fatal> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(TEMPORARY_SUFFIX);
     sealed_file::replace(fs, path, Path::new(&temporary), bytes)
 }
 
-/// The content of a file, with zeros in the place of pages that the disk does not give.
+/// The contents of a file, with unreadable pages replaced by zeros.
 #[derive(Default)]
 pub(super) struct FileContent {
     pub(super) bytes: Vec<u8>,
-    /// Where the first page begins that cannot be read.
+    /// The start of the first unreadable page.
     pub(super) unreadable_byte: Option<u64>,
 }
 
-/// Up to `length` bytes of a file; empty if there is no such file.
+/// Reads up to `length` bytes of a file. A missing file is treated as empty.
 pub(super) fn read(fs: &dyn FileSystem, path: &Path, length: u64) -> Result<FileContent, Fatal> {
     let file = match fs.open(path) {
         Ok(file) => file,
@@ -85,7 +85,7 @@ pub(super) fn read(fs: &dyn FileSystem, path: &Path, length: u64) -> Result<File
     let mut unreadable_byte = None;
     for (at, page) in (0..).step_by(to_usize(PAGE_BYTES)).zip(bytes.chunks_mut(to_usize(PAGE_BYTES))) {
         if let Err(error) = file.read_at(page, at) {
-            tracing::warn!(path = %path.display(), at, %error, "failed to read a page of a damaged log; its frames count as lost");
+            tracing::warn!(path = %path.display(), at, %error, "failed to read a page of a corrupt log; treating its frames as lost");
             page.fill(0);
             unreadable_byte.get_or_insert(at);
         }

@@ -1,4 +1,4 @@
-//! A log that its replica needs no more: its name is free for another replica, and nothing is deleted.
+//! Retires a log that its replica no longer needs, freeing the name for another replica without deleting any data.
 
 use super::{QUARANTINE_DIR, files::Quarantine};
 use crate::{
@@ -9,8 +9,8 @@ use crate::{
 };
 
 impl Store {
-    /// Takes the log `name` away from its users, if it is open and belongs to another replica than `replica`. Writes to it
-    /// fail from then on; what is being read stays readable. Calls `on_released` when the log can be retired.
+    /// Revokes the log `name` from its users if it is open and belongs to a replica other than `replica`. Subsequent
+    /// writes fail, but reads in progress can finish. Calls `on_released` when the log can be retired.
     pub fn release_other_log(&self, name: &str, replica: u64, on_released: OnReleased) {
         let slot = self.handle.logs.lock().entry(name.to_owned()).or_default().clone();
         let mut slot = slot.lock();
@@ -19,20 +19,19 @@ impl Store {
         let shared = &self.handle.shared;
         log.release(&shared.cached_bytes);
         let work = Work::Release(Some(on_released));
-        // A closed store drops the request, and with it the callback.
+        // If the store is closed, the request and its callback are dropped.
         drop(shared.queue.push(Request::new(log, work, Box::new(|_| {}), shared.now())));
     }
 
-    /// Puts away the log `name`, which is not open: its files go to the quarantine, and the name is free for the log of
-    /// another replica. Does nothing if nothing is there. Durable at return; to be repeated after an error or a crash.
-    /// Blocking.
+    /// Durably moves the files of the log `name` into quarantine and frees the name for another replica. Does nothing
+    /// if the log does not exist. Call this again after an error or a crash. Blocking.
     ///
     /// # Errors
-    /// If the log is open, or a file cannot be moved.
+    /// Fails if the log is open or a file cannot be moved.
     pub fn retire_log(&self, name: &str) -> Result<(), OpenError> {
         let disk = &self.handle.shared;
         let slot = self.handle.logs.lock().entry(name.to_owned()).or_default().clone();
-        // Held to the end, so that nobody opens the log meanwhile.
+        // Hold the lock throughout so that the log cannot be opened concurrently.
         let slot = slot.lock();
         let dir = disk.dir.join(LOGS_DIR).join(name);
         if slot.is_some() {
@@ -44,7 +43,8 @@ impl Store {
             quarantine.take(&dir, &file)?;
         }
         let Some(facts) = disk.journal.lock().log(name).cloned() else { return Ok(()) };
-        // Last: a log with files that the journal does not know is refused. The record stays, under a name that no log has.
+        // Update the journal last, because a log that has files but no journal record cannot be opened. The record is
+        // kept under an unused name.
         let retired = LogFacts { name: format!("{name}.retired.{}", facts.replica), ..facts };
         let mut journal = disk.journal.lock();
         let recorded = journal.record_facts(retired).and_then(|()| journal.confirm());

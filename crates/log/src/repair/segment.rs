@@ -1,5 +1,4 @@
-//! One segment file, damaged or not: the frames that prove themselves, and the same segment rewritten with fillers in
-//! the place of all others.
+//! Salvages the verifiable frames from one segment file and rewrites the segment with fillers in place of the rest.
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -12,18 +11,18 @@ use crate::{
     segment::{Predecessor, SEGMENT_HEADER_BYTES, SegmentHeader},
 };
 
-/// The range in which frames are looked for, and the range in which they must be.
+/// The range to search for frames, and the range in which frames are required to exist.
 #[derive(Clone, Copy)]
 pub(super) struct ReadLimits {
-    /// First index and offset of the next segment, if there is one.
+    /// The first index and offset of the next segment, if there is one.
     pub(super) next: Option<(u64, u64)>,
-    /// No frame is looked for at or above this byte.
+    /// The byte at which the search stops.
     pub(super) end_byte: u64,
-    /// A bad frame below this byte is damage; at or above it, the end of the log.
+    /// An invalid frame below this byte is corruption. At or above it, an invalid frame marks the end of the log.
     pub(super) synced_byte: u64,
 }
 
-/// One entry's place: the frame, or a header for the filler of a lost one.
+/// One entry: either an intact frame or the header for a lost frame's filler.
 pub(super) enum Slot {
     Intact(Frame),
     Lost(FrameHeader),
@@ -32,18 +31,18 @@ pub(super) enum Slot {
 /// The entries of a segment file.
 pub(super) struct SegmentContents {
     pub(super) slots: Vec<Slot>,
-    /// Behind the last frame.
+    /// The byte after the last frame.
     pub(super) byte: u64,
     pub(super) link: Link,
     pub(super) next_index: u64,
     pub(super) next_offset: u64,
     pub(super) time_ms: u64,
-    /// The first damage: byte and cause.
+    /// The position and cause of the first corruption.
     pub(super) damage: Option<(u64, &'static str)>,
 }
 
 impl SegmentContents {
-    /// Reads the frames of `bytes`, a whole segment file.
+    /// Reads the frames in `bytes`, which holds an entire segment file.
     pub(super) fn read(bytes: &Bytes, header: &SegmentHeader, limits: ReadLimits) -> Self {
         let mut contents = Self {
             slots: Vec::new(),
@@ -69,9 +68,12 @@ impl SegmentContents {
         contents
     }
 
-    /// Continues at the next place that proves itself without the bytes before: a frame by the segment's nonce, its
-    /// payload's checksum and the header that continues it; an epoch mark by the segment's nonce and the frame behind
-    /// it. Everything between is lost. Above the synced byte nothing is resumed: those bytes may be of an earlier run.
+    /// Skips to the next position that can be verified without the preceding bytes, and counts the skipped entries as
+    /// lost.
+    ///
+    /// A frame is verified by the segment's nonce, its payload checksum and the next header's chain. An epoch mark is
+    /// verified by the segment's nonce and the following frame. The search stops at the synced byte, because later
+    /// bytes may be left over from an earlier run.
     fn resume(&mut self, bytes: &Bytes, limits: ReadLimits) -> bool {
         let damaged = to_usize(self.byte);
         let end = to_usize(limits.synced_byte.min(bytes.len() as u64));
@@ -109,7 +111,7 @@ impl SegmentContents {
         true
     }
 
-    /// Continues behind an epoch mark at `start` and the marks that follow it directly.
+    /// Tries to resume after an epoch mark at `start` and any marks that directly follow it.
     fn resume_behind(&mut self, bytes: &Bytes, start: usize, limits: ReadLimits) -> bool {
         let parsed = frame::parse_unlinked(&bytes[start..], self.link.nonce);
         let Some(Parsed::Epoch { mut link }) = parsed else { return false };
@@ -130,7 +132,7 @@ impl SegmentContents {
         false
     }
 
-    /// True if the frame may be the next one or, with others lost, a later one, and fits before the next segment.
+    /// Returns whether the frame could be the next one, or a later one after a gap, and fits before the next segment.
     fn may_follow(&self, header: &FrameHeader, limits: ReadLimits) -> bool {
         let (index, base_offset) = (header.position.index, header.base_offset);
         let Some(end_offset) = base_offset.checked_add(header.count.into()) else { return false };
@@ -146,7 +148,7 @@ impl SegmentContents {
         self.lose_up_to(index, header.base_offset, &BTreeMap::from([(index, header.position)]))
     }
 
-    /// Moves the end behind epoch marks after the last frame: the next segment continues the last of them.
+    /// Skips any epoch marks after the last frame, because the next segment chains to the last of them.
     pub(super) fn pass_epochs(&mut self, bytes: &Bytes, end_byte: u64) {
         while self.byte < end_byte {
             match self.header_at(bytes) {
@@ -161,7 +163,7 @@ impl SegmentContents {
 
     fn header_at(&self, bytes: &Bytes) -> Result<Parsed, &'static str> {
         let rest = bytes.get(to_usize(self.byte)..).unwrap_or_default();
-        frame::parse(rest.first_chunk().ok_or("frame cut short")?, self.link)
+        frame::parse(rest.first_chunk().ok_or("frame is incomplete")?, self.link)
     }
 
     fn step(&mut self, bytes: &Bytes, synced_byte: u64) -> Result<(), &'static str> {
@@ -178,14 +180,14 @@ impl SegmentContents {
         }
         let start = to_usize(self.byte) + HEADER_BYTES;
         let end = start + header.payload_bytes as usize;
-        let payload = bytes.get(start..end).ok_or("frame cut short")?;
+        let payload = bytes.get(start..end).ok_or("frame is incomplete")?;
         let is_intact = crc32fast::hash(payload) == payload_crc;
-        // A bad payload above the synced byte is a torn write and ends the log; below, only this entry is lost.
+        // An invalid payload above the synced byte is a torn write and ends the log. Below it, only this entry is lost.
         if !is_intact && self.byte >= synced_byte {
-            return Err("payload checksum differs");
+            return Err("payload checksum mismatch");
         }
         if !is_intact {
-            self.damage.get_or_insert((self.byte, "payload checksum differs"));
+            self.damage.get_or_insert((self.byte, "payload checksum mismatch"));
         }
         self.byte = end as u64;
         self.link = link;
@@ -213,11 +215,11 @@ impl SegmentContents {
         self.time_ms = self.time_ms.max(header.time_ms);
     }
 
-    /// Counts all entries before `end_index` and `end_offset` as lost, headers included. Each gets its position of
-    /// `positions`, or term and leader of the newest position before it.
+    /// Marks all remaining entries before `end_index` and `end_offset` as lost, including their headers. Each entry
+    /// gets its position from `positions`, or else the term and leader of the closest earlier position.
     ///
     /// # Errors
-    /// If so many entries cannot have held these offsets.
+    /// Fails if that number of entries cannot cover the offset range.
     pub(super) fn lose_up_to(
         &mut self,
         end_index: u64,
@@ -227,7 +229,7 @@ impl SegmentContents {
         let entries = end_index.saturating_sub(self.next_index);
         let most = entries.saturating_mul(u32::MAX.into());
         if end_offset.checked_sub(self.next_offset).is_none_or(|offsets| offsets > most) {
-            return Err("its entries and what follows them do not fit together");
+            return Err("entry indexes and offsets are inconsistent with the rest of the log");
         }
         while self.next_index < end_index {
             let index = self.next_index;
@@ -248,7 +250,7 @@ impl SegmentContents {
         Ok(())
     }
 
-    /// The segment file rewritten, with a filler of `filler_kind` for each lost entry, and the link at its end.
+    /// Encodes the segment with a filler of `filler_kind` for each lost entry. Returns the bytes and the final link.
     pub(super) fn rewrite(&self, header: &SegmentHeader, filler_kind: u8) -> (Vec<u8>, Link) {
         let mut out = WriteBuffer::default();
         out.copy(&header.encode());
@@ -272,7 +274,7 @@ impl SegmentContents {
         self.damage.is_some() || self.slots.iter().any(|slot| matches!(slot, Slot::Lost(_)))
     }
 
-    /// The segment's end in the file as it is.
+    /// Returns the end of the segment in the existing file.
     pub(super) fn end(&self, number: SegmentNumber) -> Predecessor {
         Predecessor { number, end_byte: self.byte, chain: self.link.chain }
     }
@@ -300,7 +302,7 @@ mod tests {
         Frame { header, payload }
     }
 
-    /// Two frames, the first of them without a header.
+    /// Returns a segment with two frames, the first of which has a corrupt header.
     fn damaged() -> (Bytes, SegmentHeader) {
         let header = SegmentHeader {
             number: SegmentNumber::FIRST,
@@ -322,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_leaves_the_next_segment_no_place_is_no_frame() {
+    fn frame_that_conflicts_with_the_next_segment_is_discarded() {
         let (bytes, header) = damaged();
         for (next_offset, next_index) in [(10, 2), (9, 2), (11, 2), (10, 1)] {
             let next = Some((next_index, next_offset));
@@ -337,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_cannot_have_held_the_offsets_are_refused() {
+    fn lost_entries_must_be_able_to_cover_the_offset_range() {
         let (bytes, header) = damaged();
         let next = Some((2, 10));
         let mut contents = SegmentContents::read(
@@ -349,7 +351,7 @@ mod tests {
         for (end_index, end_offset) in [(3, 9), (2, 11), (3, 11 + most)] {
             assert!(contents.lose_up_to(end_index, end_offset, &BTreeMap::new()).is_err());
         }
-        contents.lose_up_to(3, 10 + most, &BTreeMap::new()).expect("one entry can");
+        contents.lose_up_to(3, 10 + most, &BTreeMap::new()).expect("one entry can cover the range");
         assert_eq!((contents.next_index, contents.next_offset), (3, 10 + most));
     }
 }

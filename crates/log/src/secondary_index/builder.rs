@@ -1,5 +1,5 @@
-//! The worker that builds indexes: it follows what is written, from the page cache, and writes a file when a segment is
-//! sealed. Nobody waits for the worker, and a failure of it loses nothing.
+//! The worker that builds secondary indexes. It reads newly written frames from the page cache and writes an index file
+//! when a segment is sealed. Nothing waits for this worker, and its failures lose no data.
 use std::{
     io,
     path::Path,
@@ -26,21 +26,21 @@ use crate::{
     store::sealed_file::TEMPORARY_SUFFIX,
 };
 
-/// Frames appended to a draft at once: readers of the draft wait that long.
+/// The maximum number of frames added to a draft in one step. This bounds how long readers wait for the draft's lock.
 const APPENDED_FRAMES_MAX: u64 = 1024;
 
-/// One per data directory.
+/// The index builder, shared by all logs in a data directory.
 pub(crate) struct Builder {
     logs: Mutex<Vec<Weak<LogShared>>>,
-    /// Memory for the drafts of all logs together.
+    /// The memory budget for the drafts of all logs combined.
     draft_bytes_max: u64,
     closed: AtomicBool,
     pub(super) open_files: Mutex<OpenFiles>,
-    /// Started with the first log that is indexed.
+    /// Started when the first log is added.
     worker: OnceLock<WorkerHandle>,
 }
 
-/// A segment to be indexed. The open file keeps the segment readable whatever is purged.
+/// A segment to index. Holding the file open keeps the segment readable after a purge.
 pub(crate) struct BuildJob {
     pub(crate) header: SegmentHeader,
     pub(crate) segment: SegmentRef,
@@ -58,7 +58,7 @@ impl Builder {
         }
     }
 
-    /// Indexes `log` from now on.
+    /// Starts indexing `log`.
     pub(super) fn add(
         self: &Arc<Self>,
         log: &Arc<LogShared>,
@@ -86,9 +86,9 @@ impl Builder {
         }
     }
 
-    /// Abandons the work under way.
+    /// Stops the builder, abandoning any work in progress.
     pub(crate) fn close(&self) {
-        // Under the lock, so that no worker is started after this.
+        // Hold the lock so that no worker can start afterwards.
         let logs = self.logs.lock();
         self.closed.store(true, Ordering::Release);
         drop(logs);
@@ -105,9 +105,9 @@ impl Builder {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Abandons the largest drafts until those of all logs fit their budget. Lookups read an abandoned draft's segment
-    /// frame by frame, and the segment is read again when it is sealed. Only the one worker that extends drafts calls
-    /// this, so no draft grows meanwhile.
+    /// Abandons the largest drafts until the total fits in the budget. Lookups scan the segment of an abandoned draft,
+    /// and the segment is read again when it is sealed. Only the worker that extends drafts calls this, so no draft
+    /// grows concurrently.
     fn bound_drafts(&self) {
         let mut drafts: Vec<(u64, Arc<LogShared>)> = Vec::new();
         for log in self.logs() {
@@ -119,7 +119,7 @@ impl Builder {
         while total > self.draft_bytes_max
             && let Some((bytes, log)) = drafts.pop()
         {
-            tracing::debug!(log = %log.dir.display(), bytes, "abandoned a draft of the secondary index; all drafts are over their budget");
+            tracing::debug!(log = %log.dir.display(), bytes, "abandoned a secondary index draft because the memory budget is exceeded");
             log.secondary_index.abandon_draft();
             total -= bytes;
         }
@@ -135,11 +135,11 @@ impl Builder {
 struct Indexer {
     builder: Arc<Builder>,
     fs: Arc<dyn FileSystem>,
-    /// Logs whose directories were searched for index files of segments that are gone.
+    /// The logs whose orphaned index files have been removed.
     cleaned: Vec<u32>,
 }
 
-/// The reason for which a segment is not indexed.
+/// The reason why a segment could not be indexed.
 enum BuildError {
     Closed,
     Scan(ScanError),
@@ -152,14 +152,14 @@ impl Worker for Indexer {
             if self.builder.is_closed() {
                 return Next::End;
             }
-            self.look_after(&log);
+            self.index_log(&log);
         }
         if self.builder.is_closed() { Next::End } else { Next::Notified }
     }
 }
 
 impl Indexer {
-    fn look_after(&mut self, log: &LogShared) {
+    fn index_log(&mut self, log: &LogShared) {
         let Some(keys) = log.secondary_index.keys() else { return };
         let is_ended = log.secondary_index.is_ended.lock();
         if *is_ended {
@@ -175,7 +175,8 @@ impl Indexer {
         }
     }
 
-    /// Newest segment first: its keys may still be in the draft, which the segment after it needs.
+    /// Indexes the pending segments, newest first. That segment's keys may still occupy the draft, which the next
+    /// segment needs.
     fn build_pending(&self, log: &LogShared, keys: IndexKeys) {
         for number in log.unindexed().into_iter().rev() {
             if self.builder.is_closed() {
@@ -193,7 +194,7 @@ impl Indexer {
         let Some(newest) = log.newest_build_job() else { return };
         let mut draft = log.secondary_index.draft.lock();
         if draft.as_ref().is_none_or(|draft| !draft.belongs_to(&newest.segment)) {
-            // The draft of a segment that has been sealed since is finished first.
+            // If the draft's segment has been sealed, keep the draft until its file is written.
             let is_needed =
                 |draft: &Draft| !draft.is_abandoned() && log.unindexed().contains(&draft.number());
             if draft.as_ref().is_some_and(is_needed) {
@@ -208,7 +209,7 @@ impl Indexer {
         }
     }
 
-    /// Extends the log's draft to the segment's end, if the draft is one of this segment.
+    /// Extends the log's draft to the end of the segment, if the draft belongs to that segment.
     fn extend(&self, log: &LogShared, keys: IndexKeys, job: &BuildJob) -> Result<(), BuildError> {
         loop {
             let more = log.secondary_index.draft.lock().as_ref().map(Draft::continuation);
@@ -247,7 +248,7 @@ impl Indexer {
         Ok(())
     }
 
-    /// Makes sure that a sealed segment has its index file, if one can be built.
+    /// Builds the index file for a sealed segment, unless a valid one exists.
     fn build(&self, log: &LogShared, keys: IndexKeys, job: &BuildJob) {
         let number = job.header.number;
         let path = log.dir.join(number.keys_file());
@@ -259,7 +260,7 @@ impl Indexer {
             Err(BuildError::Closed) => return,
             Err(BuildError::Scan(error)) => warn_unreadable(&error, log, number),
             Err(BuildError::Write(error)) => {
-                tracing::warn!(path = %path.display(), %error, "failed to write an index file; lookups read the whole segment");
+                tracing::warn!(path = %path.display(), %error, "failed to write secondary index; lookups will scan the whole segment");
             }
         }
         log.secondary_index.finish_build(&job.segment, is_written);
@@ -268,7 +269,7 @@ impl Indexer {
             *draft = None;
         }
         drop(draft);
-        // A purge that freed the segment meanwhile removed the index file before there was one: remove it again.
+        // If a purge freed the segment during the build, it could not remove the new index file, so remove it here.
         if !log.has_segment(&job.segment) {
             log.secondary_index.forget_build(number);
             remove_file(&*self.fs, &path);
@@ -286,7 +287,7 @@ impl Indexer {
             return Ok(());
         }
         self.extend(log, keys, job)?;
-        // Cloned and not taken: readers use the draft until the file is there.
+        // Clone the draft, because readers need it until the file exists.
         let drafted = log.secondary_index.draft.lock();
         let drafted = drafted.as_ref().filter(|draft| draft.is_complete_for(&job.segment)).cloned();
         let complete = match drafted {
@@ -306,8 +307,8 @@ impl Indexer {
         self.write(path, &bytes).map_err(BuildError::Write)
     }
 
-    /// Writes under another name first, so that no reader sees half a file. Nothing is synced: a lost or torn index
-    /// file is rebuilt.
+    /// Writes to a temporary file and renames it, so that readers never see a partial file. Does not sync, because a
+    /// lost or torn index file is rebuilt.
     fn write(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let temporary = path.with_extension(format!("keys{TEMPORARY_SUFFIX}"));
         let written = self
@@ -318,7 +319,7 @@ impl Indexer {
         written.inspect_err(|_| remove_file(&*self.fs, &temporary))
     }
 
-    /// Removes index files that a crash left behind of segments that are gone.
+    /// Removes index files whose segments no longer exist, which a crash can leave behind.
     fn remove_orphans(&self, log: &LogShared) {
         let names = self.fs.list(&log.dir).unwrap_or_default();
         for name in names {
@@ -335,10 +336,10 @@ fn warn_unreadable(error: &ScanError, log: &LogShared, number: SegmentNumber) {
     let path = log.dir.join(number.segment_file());
     match error {
         ScanError::Io(error) => {
-            tracing::warn!(path = %path.display(), %error, "failed to read a segment; it stays without an index");
+            tracing::warn!(path = %path.display(), %error, "cannot index segment because it could not be read");
         }
         ScanError::Bad { at, what } => {
-            tracing::warn!(path = %path.display(), at, what, "a segment is damaged; it stays without an index");
+            tracing::warn!(path = %path.display(), at, what, "cannot index segment because it is corrupt");
         }
     }
 }
@@ -346,7 +347,7 @@ fn warn_unreadable(error: &ScanError, log: &LogShared, number: SegmentNumber) {
 pub(crate) fn remove_file(fs: &dyn FileSystem, path: &Path) {
     match fs.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(path = %path.display(), %error, "failed to remove an index file; it stays on disk unused");
+            tracing::warn!(path = %path.display(), %error, "failed to remove an unused index file");
         }
         _ => {}
     }

@@ -1,4 +1,4 @@
-//! The keys of a segment that is still written: in memory, in the order of its frames.
+//! The in-memory index of a segment that is still being written, in frame order.
 use std::{io, ops::Range};
 
 use super::{FrameLocation, IndexKey, IndexKeys, SegmentRef, postings::Postings};
@@ -8,7 +8,7 @@ use crate::{
     segment::{SEGMENT_HEADER_BYTES, SegmentHeader, index::Placed, number::SegmentNumber},
 };
 
-/// Keys of one log's draft: 8 MiB and less. A segment with more is read again when it is sealed.
+/// The maximum number of keys in a draft (8 MiB). A segment with more keys is read again when it is sealed.
 const KEYS_MAX: usize = 512 * 1024;
 
 #[derive(Clone)]
@@ -20,10 +20,10 @@ pub(super) struct Draft {
     locations: Vec<FrameLocation>,
     /// Where the next frame starts.
     end: FrameLocation,
-    /// Ascending by frame number; keys of one frame are in no order.
+    /// Sorted by frame number. The keys within a frame are unordered.
     postings: Vec<Posting>,
     scratch: Vec<IndexKey>,
-    /// The draft grew too large, or its segment could not be read: it answers nothing any more.
+    /// Whether the draft is unusable because it grew too large or its segment could not be read.
     is_abandoned: bool,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct Draft {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Posting {
     pub(super) key: IndexKey,
-    /// Number of the frame within its segment.
+    /// The frame's number within its segment.
     pub(super) number: u32,
 }
 
@@ -50,7 +50,7 @@ impl Draft {
         }
     }
 
-    /// An empty draft that starts where this one ends.
+    /// Returns an empty draft that starts where this one ends.
     pub(super) fn continuation(&self) -> Self {
         Self {
             number: self.number,
@@ -72,7 +72,7 @@ impl Draft {
         self.number == segment.number && self.nonce == segment.nonce
     }
 
-    /// True if the draft covers exactly the frames of `segment`.
+    /// Returns whether the draft covers exactly the frames of `segment`.
     pub(super) fn is_complete_for(&self, segment: &SegmentRef) -> bool {
         self.belongs_to(segment)
             && !self.is_abandoned
@@ -88,7 +88,7 @@ impl Draft {
         self.end
     }
 
-    /// Memory that the draft takes.
+    /// Returns the draft's memory usage.
     pub(super) fn bytes(&self) -> u64 {
         (self.locations.capacity() * size_of::<FrameLocation>()
             + self.postings.capacity() * size_of::<Posting>()) as u64
@@ -113,10 +113,7 @@ impl Draft {
         self.end = FrameLocation { byte, base_offset: frame.header.end_offset(), link: placed.after };
     }
 
-    /// Appends `more`, a filled continuation of this draft.
-    ///
-    /// # Panics
-    /// If `more` starts elsewhere.
+    /// Appends `more`, a filled continuation of this draft. Panics if it does not start where this draft ends.
     pub(super) fn append(&mut self, more: Self) {
         assert_eq!(self.next_index(), more.first_index, "invariant violation: a draft has no gaps");
         let before = frame_number(self.locations.len());
@@ -130,7 +127,7 @@ impl Draft {
         }
     }
 
-    /// Locations in frame order and postings in key order, as an index file holds them.
+    /// Returns the locations in frame order and the postings in key order, as an index file stores them.
     pub(super) fn into_sorted(self) -> (Vec<FrameLocation>, Vec<Posting>) {
         let Self { locations, mut postings, .. } = self;
         postings.sort_unstable();

@@ -1,4 +1,4 @@
-//! The keys of a sealed segment, in a file beside it.
+//! The file format of a sealed segment's secondary index.
 //!
 //! ```text
 //! magic 8 | version u32 | checksum u32 | length u64                          checksum: of header and directory
@@ -33,7 +33,7 @@ const POSTING_BYTES: usize = 12;
 const POSTINGS_PER_BLOCK: usize = 336;
 const POSTING_FENCE_BYTES: usize = 16;
 
-/// An index file without its blocks, which stay on disk.
+/// An open index file. Its blocks are read from disk on demand.
 pub(super) struct IndexFile {
     file: Arc<dyn File>,
     pub(super) segment: SegmentRef,
@@ -42,19 +42,19 @@ pub(super) struct IndexFile {
     posting_fences: Vec<PostingFence>,
 }
 
-/// A directory entry of one block of locations.
+/// The directory entry for a block of locations.
 struct LocationFence {
     first_offset: u64,
     crc: u32,
 }
 
-/// A directory entry of one block of postings.
+/// The directory entry for a block of postings.
 struct PostingFence {
     first: Posting,
     crc: u32,
 }
 
-/// One query of an index file. Remembers the last block of locations.
+/// The state of one index file query. Caches the most recently read block of locations.
 pub(super) struct IndexCursor<'a> {
     index: &'a IndexFile,
     locations: Option<LocationBlock>,
@@ -65,7 +65,7 @@ struct LocationBlock {
     bytes: Vec<u8>,
 }
 
-/// `postings` are ascending; `locations` has one element for each frame of the segment.
+/// Encodes an index file. `postings` must be sorted, and `locations` must have one element per frame.
 pub(super) fn encode(
     segment: &SegmentRef,
     keys_version: u32,
@@ -122,7 +122,7 @@ fn encode_postings(postings: &[Posting]) -> Vec<u8> {
     out.finish()
 }
 
-/// Covers header and directory, without the checksum itself.
+/// Computes the checksum of the header and directory, excluding the checksum field.
 fn checksum(bytes: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&bytes[..CHECKSUM_AT]);
@@ -131,7 +131,7 @@ fn checksum(bytes: &[u8]) -> u32 {
 }
 
 impl IndexFile {
-    /// None if there is no file, or the file describes another segment or other keys, or is damaged.
+    /// Opens an index file. Returns `None` if it is missing, is corrupt, or belongs to another segment or key version.
     pub(super) fn load(
         fs: &dyn FileSystem,
         path: &Path,
@@ -153,7 +153,7 @@ impl IndexFile {
         let Header { length, checksum: recorded, frames, postings } =
             Header::decode(&bytes, segment, keys_version)?;
         if length != file.length()? || postings > length {
-            return Err(damaged("length differs"));
+            return Err(damaged("length mismatch"));
         }
         let location_blocks = (frames as usize).div_ceil(LOCATIONS_PER_BLOCK);
         let posting_blocks = to_usize(postings).div_ceil(POSTINGS_PER_BLOCK);
@@ -161,13 +161,13 @@ impl IndexFile {
         let blocks_bytes =
             u64::from(frames) * LOCATION_BYTES as u64 + postings.saturating_mul(POSTING_BYTES as u64);
         if length != (HEADER_BYTES + directory_bytes) as u64 + blocks_bytes {
-            return Err(damaged("lengths differ"));
+            return Err(damaged("length does not match the frame and posting counts"));
         }
         bytes.extend(read_exactly(&*file, HEADER_BYTES as u64, directory_bytes)?);
         if recorded != checksum(&bytes) {
-            return Err(damaged("checksum differs"));
+            return Err(damaged("checksum mismatch"));
         }
-        let mut directory = Reader::new(&bytes[HEADER_BYTES..], "directory of an index file");
+        let mut directory = Reader::new(&bytes[HEADER_BYTES..], "index file directory");
         let mut location_fences = Vec::with_capacity(location_blocks);
         for _ in 0..location_blocks {
             let (first_offset, crc) =
@@ -182,7 +182,7 @@ impl IndexFile {
         Ok(Self { file, segment: *segment, postings, location_fences, posting_fences })
     }
 
-    /// Memory that the directory takes.
+    /// Returns the directory's memory usage.
     pub(super) fn directory_bytes(&self) -> u64 {
         (self.location_fences.len() * size_of::<LocationFence>()
             + self.posting_fences.len() * size_of::<PostingFence>()) as u64
@@ -214,22 +214,22 @@ impl IndexFile {
         let count = POSTINGS_PER_BLOCK.min(to_usize(self.postings) - first);
         let at = self.locations_at() + self.frame_count() * LOCATION_BYTES + first * POSTING_BYTES;
         let bytes = self.block(at, count * POSTING_BYTES, self.posting_fences[block].crc)?;
-        let mut fields = Reader::new(&bytes, "postings of an index file");
+        let mut fields = Reader::new(&bytes, "index file postings");
         (0..count).map(|_| take_posting(&mut fields)).collect::<Result<_, _>>().map_err(io_error)
     }
 
     fn block(&self, at: usize, length: usize, crc: u32) -> io::Result<Vec<u8>> {
         let bytes = read_exactly(&*self.file, at as u64, length)?;
-        if crc32fast::hash(&bytes) == crc { Ok(bytes) } else { Err(damaged("block checksum differs")) }
+        if crc32fast::hash(&bytes) == crc { Ok(bytes) } else { Err(damaged("block checksum mismatch")) }
     }
 
-    /// The last block that begins at or below `posting`, or the first block.
+    /// Returns the last block that starts at or before `posting`, or else the first block.
     fn posting_block_with(&self, posting: Posting) -> usize {
         self.posting_fences.partition_point(|fence| fence.first <= posting).saturating_sub(1)
     }
 }
 
-/// The lengths that an index file's header tells.
+/// The lengths and checksum stored in an index file's header.
 struct Header {
     length: u64,
     checksum: u32,
@@ -238,9 +238,9 @@ struct Header {
 }
 
 impl Header {
-    /// An error unless the header is one of `segment` and of this version of the keys.
+    /// Decodes a header. Fails unless it matches `segment` and `keys_version`.
     fn decode(bytes: &[u8], segment: &SegmentRef, keys_version: u32) -> io::Result<Self> {
-        let mut fields = Reader::new(bytes, "header of an index file");
+        let mut fields = Reader::new(bytes, "index file header");
         if fields.array() != Ok(*MAGIC) || fields.u32() != Ok(VERSION) {
             return Err(damaged("not an index file of this version"));
         }
@@ -255,7 +255,7 @@ impl Header {
         };
         let (header, recorded, recorded_version) = decode().map_err(io_error)?;
         if recorded != *segment || recorded_version != keys_version {
-            return Err(damaged("index of another segment or of other keys"));
+            return Err(damaged("index belongs to another segment or key version"));
         }
         Ok(header)
     }
@@ -281,7 +281,7 @@ fn damaged(what: &'static str) -> io::Error {
 fn read_exactly(file: &dyn File, at: u64, length: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; length];
     if file.read_at(&mut bytes, at)? < length {
-        return Err(damaged("cut short"));
+        return Err(damaged("file is truncated"));
     }
     Ok(bytes)
 }
@@ -307,7 +307,7 @@ impl Postings for IndexCursor<'_> {
         let number = number as usize;
         let bytes = self.locations(number / LOCATIONS_PER_BLOCK)?;
         let start = number % LOCATIONS_PER_BLOCK * LOCATION_BYTES;
-        let mut fields = Reader::new(bytes.get(start..).unwrap_or_default(), "locations of an index file");
+        let mut fields = Reader::new(bytes.get(start..).unwrap_or_default(), "index file locations");
         take_location(&mut fields).map_err(io_error)
     }
 
@@ -332,7 +332,7 @@ impl Postings for IndexCursor<'_> {
 
     fn last_number(&mut self, key: IndexKey, range: Range<u32>) -> io::Result<Option<u32>> {
         let (start, end) = (Posting { key, number: range.start }, Posting { key, number: range.end });
-        // The block that begins just below the end of the range holds the last posting below that end.
+        // The last posting before `end` is in the last block that starts before `end`.
         let above = self.index.posting_fences.partition_point(|fence| fence.first < end);
         let Some(block) = above.checked_sub(1) else { return Ok(None) };
         let postings = self.index.posting_block(block)?;
@@ -347,7 +347,7 @@ impl Postings for IndexCursor<'_> {
         let Some(block) = above.checked_sub(1).filter(|_| is_below_end) else { return Ok(None) };
         let bytes = self.locations(block)?;
         let mut offsets = Vec::with_capacity(LOCATIONS_PER_BLOCK);
-        let mut fields = Reader::new(bytes, "locations of an index file");
+        let mut fields = Reader::new(bytes, "index file locations");
         while fields.remaining() > 0 {
             offsets.push(take_location(&mut fields).map_err(io_error)?.base_offset);
         }

@@ -1,17 +1,18 @@
-//! Keys by which the log's owner finds frames, and the function that computes them.
+//! Index keys and the function that computes them.
 
 use crate::frame::Frame;
 
-/// A hash of something that a frame contains. Equal keys lead to frames that may contain it.
+/// A hash of a value in a frame. Looking up the key returns the frames that may contain the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IndexKey(pub u64);
 
 impl IndexKey {
-    /// A frame with this key is found by every key: its owner could not read its content.
+    /// A key that matches every lookup. Used for frames whose contents the log's owner could not parse.
     pub const ANY: Self = Self(u64::MAX);
 }
 
-/// Computes the keys of a frame. The function is pure: index files of one version stay valid for ever.
+/// A versioned function that computes a frame's keys. It must be pure, because index files are reused for as long as
+/// the version is unchanged.
 #[derive(Clone, Copy, Debug)]
 pub struct IndexKeys {
     pub version: u32,

@@ -1,4 +1,4 @@
-//! Reading by key: where a segment has an index only frames that may carry the key are read, elsewhere all are.
+//! Reads frames by key. In indexed segments, only the candidate frames are read. Other segments are scanned.
 use std::{io, ops::Range, path::PathBuf, sync::Arc};
 
 use super::{
@@ -16,39 +16,38 @@ use crate::{
     segment::{Segment, index::Extent, number::SegmentNumber, scanner::Scanner},
 };
 
-/// Frames looked up at once.
+/// The maximum number of candidate frames per lookup.
 const CANDIDATES_MAX: usize = 256;
-/// Frames read at once, backwards, where there is no index.
+/// The number of frames per step when scanning backwards without an index.
 const BACKWARD_FRAMES: u64 = 16;
 
-/// Index and base offset of a frame, or of the one after the last.
+/// The index and base offset of a frame, or of the end of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FrameStart {
     pub index: u64,
     pub base_offset: u64,
 }
 
-/// Part of a log: every frame of it that carries a key, in order, and maybe others.
+/// The frames in part of a log that have a given key, in order. May also include frames without the key.
 #[derive(Clone, Debug, Default)]
 pub struct KeyedFrames {
     pub frames: Vec<Frame>,
-    /// Where to continue: after the part, or at its first frame for a part that was read backwards.
+    /// Where to continue: after this part, or at its first frame if it was read backwards.
     pub next: FrameStart,
 }
 
-/// The index's answer about a range of frames, without reading any.
+/// The result of an index lookup that reads no frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peek {
-    /// The first frame that may carry the key.
+    /// The first frame that may have the key.
     pub first: Option<FrameStart>,
-    /// How many frames before `end` may carry the key.
+    /// The number of frames before `end` that may have the key.
     pub frames: u64,
-    /// The first frame about which nothing is said.
+    /// The first frame that this result does not cover.
     pub end: FrameStart,
 }
 
-/// A range of one segment's frames that are on disk and not in memory. The open file keeps the range readable
-/// whatever is purged.
+/// A range of uncached frames in one segment. Holding the file open keeps the range readable after a purge.
 pub(crate) struct SegmentRange {
     segment: SegmentRef,
     sealed: bool,
@@ -57,7 +56,7 @@ pub(crate) struct SegmentRange {
     indexes: Range<u64>,
 }
 
-/// The source of a range of frames.
+/// Where a range of frames is stored.
 pub(crate) enum KeyedSource {
     Nothing,
     Memory(Range<u64>),
@@ -65,31 +64,30 @@ pub(crate) enum KeyedSource {
 }
 
 impl Log {
-    /// Indexes the log's frames by `keys`, those that are there and those to come, in the background. A log has one
-    /// kind of keys for as long as it is open.
+    /// Starts indexing the log's existing and future frames by `keys` in the background.
     ///
     /// # Errors
-    /// If the operating system gives no thread; lookups then read all frames.
+    /// Fails if the indexing thread cannot be spawned. Lookups then scan all frames.
     ///
     /// # Panics
-    /// If the log is indexed by another version of the keys already.
+    /// Panics if the log has been indexed with a different key version since it was opened.
     pub fn start_index(&self, keys: IndexKeys) -> io::Result<()> {
         let disk = &self.handle.shared;
         self.log.secondary_index.start(keys, &disk.index_builder);
         disk.index_builder.add(&self.log, &disk.environment, &disk.fs)
     }
 
-    /// How many sealed segments are still to be indexed.
+    /// Returns the number of sealed segments that still need indexing.
     #[must_use]
     pub fn segments_unindexed(&self) -> usize {
         self.log.unindexed().len()
     }
 
-    /// Asks the index for frames of `indexes` with the key, and reads no frame. The answer ends with the segment or
-    /// earlier. None where there is no index. Blocking.
+    /// Looks up `key` within `indexes` without reading any frames. The result covers at most one segment. Returns
+    /// `None` if the range is not indexed. Blocking.
     ///
     /// # Errors
-    /// If the range begins below the log's start.
+    /// Fails if the range starts in the purged part of the log.
     pub fn peek(&self, key: IndexKey, indexes: Range<u64>) -> Result<Option<Peek>, ReadError> {
         let KeyedSource::Disk(range) = self.log.locate_keyed(indexes)? else { return Ok(None) };
         let candidates = self.candidates(&range, key);
@@ -102,12 +100,12 @@ impl Log {
         }))
     }
 
-    /// Frames of `indexes` with the key, up to about `bytes_max` of payload: every such frame before `next`, and maybe
-    /// frames without the key. One call ends with the segment or earlier. None if there is no frame at the start of
-    /// the range. Blocking.
+    /// Reads the frames in `indexes` that have `key`, up to about `bytes_max` of payload. The result includes every
+    /// matching frame before `next`, may include other frames, and covers at most one segment. Returns `None` if there
+    /// is no frame at the start of the range. Blocking.
     ///
     /// # Errors
-    /// If the range begins below the log's start, or a frame cannot be read.
+    /// Fails if the range starts in the purged part of the log or a frame cannot be read.
     pub fn read_keyed(
         &self,
         key: IndexKey,
@@ -125,11 +123,8 @@ impl Log {
         }
     }
 
-    /// The newest frames below `end` that may carry the key: every such frame from `next` on. None if there is no
-    /// frame below `end`. Blocking.
-    ///
-    /// # Errors
-    /// If a frame cannot be read.
+    /// Reads the newest frames before `end` that may have `key`. The result includes every matching frame from `next`
+    /// up to `end`. Returns `None` if there is no frame before `end`. Blocking.
     pub fn read_keyed_backwards(&self, key: IndexKey, end: u64) -> Result<Option<KeyedFrames>, ReadError> {
         let (indexes, range) = match self.log.locate_keyed_backwards(end) {
             KeyedSource::Nothing => return Ok(None),
@@ -189,10 +184,10 @@ impl Log {
         }
     }
 
-    /// The frame that holds `offset`, if an index tells.
+    /// Returns the index of the frame that contains `offset`, if the secondary index covers it.
     pub(crate) fn index_of_offset_indexed(&self, offset: u64) -> Option<u64> {
         let range = self.log.locate_offset(offset)?;
-        let number = self.ask(&range, |postings| postings.number_of_offset(offset))?;
+        let number = self.with_postings(&range, |postings| postings.number_of_offset(offset))?;
         let index = range.segment.first_index + u64::from(number);
         range.indexes.contains(&index).then_some(index)
     }
@@ -201,17 +196,17 @@ impl Log {
         &self,
         range: &SegmentRange,
         key: IndexKey,
-        mut question: impl FnMut(&mut Query<'_>) -> io::Result<Option<T>>,
+        mut lookup_fn: impl FnMut(&mut Query<'_>) -> io::Result<Option<T>>,
     ) -> Option<T> {
         let first_index = range.segment.first_index;
-        self.ask(range, |postings| question(&mut Query { postings, first_index, key }))
+        self.with_postings(range, |postings| lookup_fn(&mut Query { postings, first_index, key }))
     }
 
-    /// None if no index covers the range, or not enough of it.
-    fn ask<T>(
+    /// Runs a query against the segment's draft or index file. Returns `None` if neither covers enough of the range.
+    fn with_postings<T>(
         &self,
         range: &SegmentRange,
-        mut question: impl FnMut(&mut dyn Postings) -> io::Result<Option<T>>,
+        mut lookup_fn: impl FnMut(&mut dyn Postings) -> io::Result<Option<T>>,
     ) -> Option<T> {
         let (log, segment) = (&self.log, &range.segment);
         let keys = log.secondary_index.keys()?;
@@ -219,7 +214,7 @@ impl Log {
             let draft = log.secondary_index.draft.lock();
             let own = draft.as_ref().filter(|draft| draft.belongs_to(segment) && !draft.is_abandoned());
             if let Some(mut draft) = own {
-                return question(&mut draft).expect("memory is always readable");
+                return lookup_fn(&mut draft).expect("memory is always readable");
             }
         }
         if !range.sealed {
@@ -231,15 +226,15 @@ impl Log {
             }
             return None;
         };
-        question(&mut index.cursor()).unwrap_or_else(|error| {
+        lookup_fn(&mut index.cursor()).unwrap_or_else(|error| {
             let number = segment.number;
-            tracing::warn!(log = %log.dir.display(), segment = %number, %error, "an index file is damaged; it is rebuilt");
+            tracing::warn!(log = %log.dir.display(), segment = %number, %error, "secondary index file is corrupt, rebuilding it");
             self.rebuild(segment);
             None
         })
     }
 
-    /// Discards an index that is missing or damaged and has it built again.
+    /// Discards a missing or corrupt index and schedules a rebuild.
     fn rebuild(&self, segment: &SegmentRef) {
         let (log, disk) = (&self.log, &self.handle.shared);
         remove_file(&*disk.fs, &log.dir.join(segment.number.keys_file()));
@@ -331,7 +326,7 @@ impl Segment {
 }
 
 impl LogShared {
-    /// Forgets the index of a segment that is gone; the path of its index file, if there can be one.
+    /// Discards the index state of a removed segment. Returns the path of its index file if the log is indexed.
     pub(crate) fn forget_index(&self, number: SegmentNumber) -> Option<PathBuf> {
         let builder = self.secondary_index.builder()?;
         self.secondary_index.forget_build(number);

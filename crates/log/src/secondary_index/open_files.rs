@@ -1,12 +1,11 @@
-//! The index files in use: their directories in memory and their open files, within a limit. The least recently used
-//! leaves first.
+//! An LRU cache of open index files and their in-memory directories.
 use std::{collections::HashMap, sync::Arc};
 
 use super::{SegmentRef, file::IndexFile};
 use crate::segment::number::SegmentNumber;
 
-/// Memory for the directories of all logs of a data directory. One takes about 1/20,000 of its segment's bytes with
-/// events of 1 KiB.
+/// The memory budget for the index file directories of all logs. With 1 KiB events, a directory is about 1/20,000 the
+/// size of its segment.
 const DIRECTORY_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// Each entry holds a file open.
 const FILES_MAX: usize = 256;

@@ -1,25 +1,25 @@
-//! Looking keys up, in a draft in memory or in an index file.
+//! Key lookups that work on both in-memory drafts and index files.
 use std::{io, ops::Range};
 
 use super::{FrameLocation, IndexKey};
 use crate::segment::index::Entry;
 
-/// The postings of one segment: for each key the numbers of the frames that carry it. Frames are numbered from the
-/// segment's first one.
+/// The postings of one segment, which map each key to the frames that have it. Frames are numbered from the start of
+/// the segment.
 pub(super) trait Postings {
-    /// How many frames are covered, from the first one on.
+    /// Returns the number of frames covered, counting from the start of the segment.
     fn frames(&self) -> u32;
-    /// Location of a frame; the end of the covered frames for the number after the last.
+    /// Returns a frame's location, or the end of the covered frames if `number` is past the last one.
     fn location(&mut self, number: u32) -> io::Result<FrameLocation>;
-    /// The first `max` frames of `range` with exactly this key, ascending.
+    /// Returns the first `max` frames in `range` that have exactly this key, in ascending order.
     fn numbers(&mut self, key: IndexKey, range: Range<u32>, max: usize) -> io::Result<Vec<u32>>;
-    /// The last frame of `range` with exactly this key.
+    /// Returns the last frame in `range` that has exactly this key.
     fn last_number(&mut self, key: IndexKey, range: Range<u32>) -> io::Result<Option<u32>>;
-    /// The last frame with a base offset at or below `offset`.
+    /// Returns the last frame whose base offset is at or below `offset`.
     fn number_of_offset(&mut self, offset: u64) -> io::Result<Option<u32>>;
 }
 
-/// Neighbouring frames and the bytes that they occupy.
+/// A run of consecutive frames and their byte range.
 #[derive(Debug)]
 pub(super) struct FrameRun {
     pub(super) start: Entry,
@@ -27,33 +27,33 @@ pub(super) struct FrameRun {
     pub(super) frames: u64,
 }
 
-/// All frames up to `end_index` that may carry a key.
+/// All frames before `end_index` that may have a key.
 #[derive(Debug)]
 pub(super) struct Candidates {
     pub(super) runs: Vec<FrameRun>,
-    /// First index about which nothing is said.
+    /// The first index that this result does not cover.
     pub(super) end_index: u64,
-    /// Base offset of `end_index`.
+    /// The base offset of the frame at `end_index`.
     pub(super) end_offset: u64,
 }
 
-/// A look into the postings of one segment.
+/// A query for one key in one segment's postings.
 pub(super) struct Query<'a> {
     pub(super) postings: &'a mut dyn Postings,
-    /// Index of the segment's first frame.
+    /// The index of the segment's first frame.
     pub(super) first_index: u64,
     pub(super) key: IndexKey,
 }
 
 impl Query<'_> {
-    /// The first `max` candidates among the covered frames of `indexes`; None if the first of them is not covered.
+    /// Returns the first `max` candidates in the covered part of `indexes`, or `None` if its start is not covered.
     pub(super) fn candidates(&mut self, indexes: Range<u64>, max: usize) -> io::Result<Option<Candidates>> {
         let Some(range) = self.covered(indexes) else { return Ok(None) };
         let mut numbers = self.postings.numbers(self.key, range.clone(), max)?;
         let mut end = complete_up_to(&numbers, max, range.end);
         if self.key != IndexKey::ANY {
             let any = self.postings.numbers(IndexKey::ANY, range.clone(), max)?;
-            // Either list may have been cut off at `max`; beyond the nearer cut a candidate may be missing.
+            // Either list may have been cut off at `max`, so the merged list is complete only up to the earlier cutoff.
             end = end.min(complete_up_to(&any, max, range.end));
             numbers.extend(any);
             numbers.sort_unstable();
@@ -65,7 +65,7 @@ impl Query<'_> {
         Ok(Some(Candidates { runs, end_index: self.first_index + u64::from(end), end_offset }))
     }
 
-    /// The last candidate of `indexes`, all of which must be covered, else None.
+    /// Returns the last candidate in `indexes`. The outer option is `None` unless the whole range is covered.
     pub(super) fn newest_candidate(&mut self, indexes: Range<u64>) -> io::Result<Option<Option<FrameRun>>> {
         let end_index = indexes.end;
         let Some(range) = self.covered(indexes) else { return Ok(None) };
@@ -98,7 +98,7 @@ impl Query<'_> {
     }
 }
 
-/// End of the range in which `numbers`, at most `max` of them, are all there are.
+/// Returns the end of the range for which `numbers`, a list limited to `max` entries, is complete.
 fn complete_up_to(numbers: &[u32], max: usize, end: u32) -> u32 {
     match numbers.last() {
         Some(last) if numbers.len() == max => last + 1,

@@ -1,4 +1,4 @@
-//! The segment being written, as its writer knows it.
+//! The writer's view of the segment that is being written.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -11,11 +11,11 @@ use crate::{
     written::WrittenRange,
 };
 
-/// Where a log ends: what its writer starts from.
+/// The end of a log, where its writer starts.
 pub(crate) struct LogEnd {
     pub(crate) active: Option<ActiveSegment>,
     pub(crate) next_segment: SegmentNumber,
-    /// Position of the last frame, or the purge point where there is none.
+    /// The position of the last frame, or the purge point if there are no frames.
     pub(crate) previous: Option<Position>,
 }
 
@@ -25,26 +25,26 @@ pub(crate) struct ActiveSegment {
     pub(crate) file: Arc<dyn File>,
     /// Where the next frame goes; includes frames that are still in the write buffer.
     pub(crate) end_byte: u64,
-    /// Length of the file when it was opened: up to here a write replaces something.
+    /// The file's length when it was opened. Writes below this length overwrite existing blocks.
     file_bytes: u64,
-    /// Page-aligned end of the last range handed to the page cache.
+    /// The page-aligned end of the last range that was passed on for page cache eviction.
     writeback_byte: u64,
     pub(crate) link: Link,
     first_event_ms: Option<u64>,
     has_frames: bool,
     pub(crate) continuation: Continuation,
-    /// True while writes are not synced.
+    /// Whether the file has unsynced writes.
     pub(crate) is_dirty: bool,
 }
 
-/// How a segment may go on after its last frame.
+/// How a segment can be continued after its last frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Continuation {
-    /// The link was drawn in this run.
+    /// The nonce was generated in this run, so frames can be appended directly.
     Open,
-    /// Bytes behind the end may be of the same nonce: draw a new one first.
+    /// Bytes after the end may use the same nonce, so an epoch mark must be written first.
     NewEpoch,
-    /// Frames behind the end were truncated: only another segment may continue.
+    /// The segment was truncated, so the log must continue in a new segment.
     Truncated,
 }
 
@@ -65,9 +65,9 @@ impl ActiveSegment {
         }
     }
 
-    /// True if the frame goes into this segment, false if it begins another one.
+    /// Returns whether the frame belongs in this segment rather than a new one.
     pub(crate) fn takes(&self, header: &FrameHeader, roll: RollPolicy) -> bool {
-        // A frame larger than a segment gets a segment of its own: an empty one takes any frame.
+        // An empty segment accepts any frame, so an oversized frame gets its own segment.
         let is_full = self.end_byte + header.disk_bytes() > roll.segment_bytes;
         let is_old = self
             .first_event_ms
@@ -75,7 +75,7 @@ impl ActiveSegment {
         self.continuation != Continuation::Truncated && !(self.has_frames && (is_full || is_old))
     }
 
-    /// A frame was encoded behind the end: it takes `bytes`, the epoch mark before it included.
+    /// Advances the end past an encoded frame. `bytes` includes any epoch mark before the frame.
     pub(crate) fn extend(&mut self, header: &FrameHeader, bytes: usize, link: Link) {
         assert!(
             bytes as u64 >= header.disk_bytes(),
@@ -85,7 +85,7 @@ impl ActiveSegment {
         self.link = link;
         self.end_byte += bytes as u64;
         self.has_frames = true;
-        // Blank and control entries do not age a segment: an idle log would roll for nothing.
+        // Only events start the age timer. Otherwise blank and control entries would make an idle log roll needlessly.
         if header.count > 0 {
             self.first_event_ms.get_or_insert(header.time_ms);
         }
@@ -95,19 +95,19 @@ impl ActiveSegment {
         Predecessor { number: self.number, end_byte: self.end_byte, chain: self.link.chain }
     }
 
-    /// Number of zeros to write behind the end. In a recycled file they fill up the last page, which would otherwise
-    /// be read from disk in order to keep bytes that mean nothing. Zeros never parse as a frame.
+    /// Returns the number of zeros to write after the end. In a recycled file, padding the last page saves the kernel
+    /// from reading it just to preserve stale bytes. Zeros never parse as a frame.
     pub(crate) fn padding(&self) -> usize {
         let page_end = self.end_byte.next_multiple_of(PAGE_BYTES);
         if page_end <= self.file_bytes { to_usize(page_end - self.end_byte) } else { 0 }
     }
 
-    /// Whole pages that were written since the last call, if they are at least `bytes_min`.
+    /// Returns the whole pages written since the last call, if they total at least `bytes_min`.
     pub(crate) fn take_writeback(&mut self, bytes_min: u64) -> Option<WrittenRange> {
         self.take_writeback_up_to(page_start(self.end_byte), bytes_min)
     }
 
-    /// All pages that were written since the last call; the segment has ended.
+    /// Returns all pages written since the last call, including a partial last page. Called when the segment is sealed.
     pub(crate) fn take_last_writeback(&mut self) -> Option<WrittenRange> {
         self.take_writeback_up_to(self.end_byte.next_multiple_of(PAGE_BYTES), 0)
     }

@@ -1,13 +1,12 @@
-//! Reads the frame headers of a segment in order, with the first bytes of each payload, and skips the rest of large
-//! payloads.
+//! Reads a segment's frame headers and payload prefixes in order, skipping the rest of large payloads.
 //!
-//! Headers are proven as the full scanner proves them: by the chain, the place in the log and the bounds of the
-//! segment. A payload's checksum covers the whole payload, so its first bytes are not proven here.
+//! As in the full scanner, headers are verified against the checksum chain, their position in the log and the segment's
+//! bounds. Payload prefixes are not verified, because the checksum covers the whole payload.
 use std::sync::Arc;
 
 use super::{
     index::Entry,
-    scan_position::{ProvenHeader, ScanPosition},
+    scan_position::{ScanPosition, VerifiedHeader},
 };
 use crate::{
     codec::to_usize,
@@ -16,36 +15,36 @@ use crate::{
     fs::{File, PAGE_BYTES},
 };
 
-/// Read at once where payloads are small.
+/// The read size when payloads are small.
 const WINDOW_BYTES: usize = 256 * 1024;
-/// A gap of fewer bytes is read through: one more read costs about as much as these bytes.
+/// Smaller gaps are read rather than skipped, because an extra read costs about as much as this many bytes.
 const SKIP_BYTES_MIN: u64 = 64 * 1024;
 
 pub(crate) struct HeaderScanner {
     file: Arc<dyn File>,
     position: ScanPosition,
     window: Vec<u8>,
-    /// Where in the file the window starts.
+    /// The file position at which the window starts.
     window_byte: u64,
-    /// How much the next read takes at least.
+    /// The minimum size of the next read.
     read_bytes: usize,
 }
 
 impl HeaderScanner {
-    /// Frames from `start` up to `end_byte`.
+    /// Creates a scanner for the frames from `start` up to `end_byte`.
     pub(crate) fn new(file: Arc<dyn File>, start: Entry, end_byte: u64) -> Self {
         let position = ScanPosition::new(start, end_byte);
         let read_bytes = to_usize(PAGE_BYTES);
         Self { file, position, window: Vec::new(), window_byte: start.byte, read_bytes }
     }
 
-    /// Index of the frame that `next` would give.
+    /// Returns the index of the frame that `next` would return.
     pub(crate) fn next_index(&self) -> u64 {
         self.position.next_index
     }
 
-    /// The next header and the first bytes of its payload, as many as `prefix_bytes` asks for. None at `end_byte`
-    /// exactly. After an error the scanner stands before the bad frame.
+    /// Returns the next header and up to `prefix_bytes` bytes of its payload, or `None` at exactly `end_byte`. After an
+    /// error, the scanner is positioned before the invalid frame.
     pub(crate) fn next(
         &mut self,
         prefix_bytes: &dyn Fn(&FrameHeader) -> usize,
@@ -53,7 +52,7 @@ impl HeaderScanner {
         while !self.position.is_at_end() {
             let mut header = [0; HEADER_BYTES];
             header.copy_from_slice(self.take(self.position.byte, HEADER_BYTES)?);
-            let Some(ProvenHeader { header, link, .. }) = self.position.prove(&header)? else { continue };
+            let Some(VerifiedHeader { header, link, .. }) = self.position.verify(&header)? else { continue };
             let prefix_bytes = prefix_bytes(&header).min(header.payload_bytes as usize);
             return self.pass(header, link, prefix_bytes).map(Some);
         }
@@ -69,8 +68,8 @@ impl HeaderScanner {
         let start = self.position.payload_byte();
         self.fill(start, prefix_bytes)?;
         self.position.pass(&header, link);
-        // Frames of a log resemble each other: the next read takes what this frame needed, or a large window where
-        // skipping would not pay.
+        // Frames in a log tend to have similar sizes. Size the next read for what this frame needed, or use a large
+        // window if skipping is not worthwhile.
         let gap = self.position.byte - (start + prefix_bytes as u64);
         let needed = (HEADER_BYTES + prefix_bytes).next_multiple_of(to_usize(PAGE_BYTES));
         self.read_bytes = if gap < SKIP_BYTES_MIN { WINDOW_BYTES } else { needed };
@@ -84,7 +83,7 @@ impl HeaderScanner {
         Ok(&self.window[at..at + length])
     }
 
-    /// Makes the window hold `length` bytes from `from` on.
+    /// Ensures that the window contains the `length` bytes starting at `from`.
     fn fill(&mut self, from: u64, length: usize) -> Result<(), ScanError> {
         self.position.check_range(from, length)?;
         let window_end = self.window_byte + self.window.len() as u64;
@@ -96,6 +95,6 @@ impl HeaderScanner {
         let filled = self.file.read_at(&mut self.window, from)?;
         self.window.truncate(filled);
         self.window_byte = from;
-        if filled < length { Err(self.position.bad("frame cut short")) } else { Ok(()) }
+        if filled < length { Err(self.position.bad("frame is incomplete")) } else { Ok(()) }
     }
 }

@@ -1,7 +1,7 @@
-//! The sparse index of a segment: one entry per 64 KiB or 256 frames.
+//! A segment's sparse index, with one entry per 64 KiB or 256 frames.
 //!
-//! An index is in memory while its segment lives, and is written to a file when the segment is sealed. A missing or
-//! damaged file is rebuilt from the segment.
+//! The index stays in memory for the segment's lifetime and is written to a file when the segment is sealed. A missing
+//! or corrupt file is rebuilt from the segment.
 
 use fanfare_codec::{Malformed, Reader, Writer};
 
@@ -22,13 +22,13 @@ const ENTRY_BYTES: usize = 44;
 pub(crate) struct Entry {
     pub(crate) index: u64,
     pub(crate) base_offset: u64,
-    /// Greatest time of the segment's frames before this one.
+    /// The latest timestamp among the segment's earlier frames.
     pub(crate) time_ms_before: u64,
     pub(crate) byte: u64,
     pub(crate) link: Link,
 }
 
-/// A frame with the place that it has on disk.
+/// A frame header and its location on disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Placed {
     pub(crate) header: FrameHeader,
@@ -37,16 +37,16 @@ pub(crate) struct Placed {
     pub(crate) after: Link,
 }
 
-/// Frames that a segment holds.
+/// The bounds and sparse index of the frames in a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Extent {
     pub(crate) end_byte: u64,
     pub(crate) link: Link,
-    /// None while there is no frame.
+    /// `None` if the segment has no frames.
     pub(crate) last: Option<Position>,
     pub(crate) end_offset: u64,
     pub(crate) time_ms_max: u64,
-    /// Time of the oldest frame that holds events.
+    /// The timestamp of the oldest frame that contains events.
     pub(crate) first_event_ms: Option<u64>,
     pub(crate) entries: Vec<Entry>,
 }
@@ -104,12 +104,12 @@ impl Extent {
         }
     }
 
-    /// The frames before the newest entry at or below `index`: a scan from there reads less than the spacing of two
-    /// entries to reach `index`. `last` is for the scan to tell.
+    /// Returns the extent up to the last index entry at or before `index`. A scan from there reaches `index` before the
+    /// next entry. `last` is left for that scan to fill in.
     pub(crate) fn before_entry_of(&self, index: u64) -> Self {
         let kept = self.entries.partition_point(|entry| entry.index <= index).max(1);
         let entry = self.entries[kept - 1];
-        // The time of the oldest event is that of a kept frame only if an event lies before the entry.
+        // Keep the oldest event's timestamp only if there is an event before the entry.
         let has_events = entry.base_offset > self.entries[0].base_offset;
         Self {
             end_byte: entry.byte,
@@ -122,13 +122,13 @@ impl Extent {
         }
     }
 
-    /// The synced end of the segment `number`, which ends as this extent does; None without a frame.
+    /// Returns the sync mark for the end of this extent in segment `number`, or `None` if there are no frames.
     pub(crate) fn mark(&self, number: SegmentNumber) -> Option<SyncMark> {
         let index = self.last?.index;
         Some(SyncMark { index, segment: number, byte: self.end_byte, end_offset: self.end_offset })
     }
 
-    /// Index after the last frame.
+    /// Returns the index after the last frame.
     pub(crate) fn next_index(&self) -> u64 {
         self.last.map_or(self.entries[0].index, |last| last.index + 1)
     }
@@ -164,7 +164,7 @@ impl Extent {
         out.finish()
     }
 
-    /// None unless `bytes` are the whole index of the segment with this header.
+    /// Decodes an index. Returns `None` unless it is complete and belongs to the segment with this header.
     pub(crate) fn decode(bytes: &[u8], header: &SegmentHeader) -> Option<Self> {
         Self::read(bytes, header).ok().flatten()
     }

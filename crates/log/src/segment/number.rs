@@ -1,15 +1,14 @@
-//! Numbers of segments, and the names of the files that carry them.
+//! Segment numbers and the file names derived from them.
 
 use std::fmt;
 
-/// Place of a segment in the order in which the segments of its log begin. A number is never used again, whatever is
-/// truncated or purged.
+/// A segment's sequence number within its log. Numbers are never reused, even after a truncation or purge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SegmentNumber(pub(crate) u64);
 
 impl SegmentNumber {
     pub(crate) const FIRST: Self = Self(1);
-    /// Below the number of every segment: stands in formats where there is none.
+    /// A value below every segment number, which represents "no segment" on disk.
     pub(crate) const NONE: Self = Self(0);
 
     pub(crate) fn next(self) -> Self {
@@ -45,7 +44,7 @@ impl SegmentNumber {
     }
 }
 
-/// As in the names of files.
+/// Formats the number as it appears in file names.
 impl fmt::Display for SegmentNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)

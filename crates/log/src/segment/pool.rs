@@ -1,5 +1,5 @@
-//! Spare segment files whose blocks have been written once, so that a sync of them is not also a commit of the file
-//! system's journal. A file that some reader still holds is never handed out.
+//! A pool of spare segment files. Their blocks have already been written, so syncing them does not force a commit of
+//! the file system's journal. A file is never reused while a reader still holds it.
 
 use std::{
     collections::BTreeSet,
@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 use crate::fs::{File, FileSystem};
 
 const WRITE_BYTES: usize = 1024 * 1024;
-/// The filesystem never has a whole segment to write back at once, nor to commit its journal for every write.
+/// The sync interval while writing a spare file. It avoids both writing back a whole segment in one burst and
+/// committing the file system's journal after every write.
 const SYNC_BYTES: u64 = 8 * 1024 * 1024;
 const SUFFIX: &str = ".free";
 
@@ -29,27 +30,27 @@ pub(crate) struct Pool {
     segment_bytes: u64,
     segments_max: usize,
     spares: Mutex<Spares>,
-    /// Held while a spare file is being written, so that no file is written into a directory that was given up.
+    /// Held while a spare file is being written, so that the directory is not unlocked during the write.
     filling: Mutex<()>,
-    /// Fills the pool again after spare files were taken.
+    /// The worker that refills the pool.
     filler: OnceLock<WorkerHandle>,
 }
 
 #[derive(Default)]
 struct Spares {
     files: Vec<Spare>,
-    /// Slots of files that are on their way into the pool.
+    /// The number of slots reserved for files that are being added.
     reserved: usize,
     next_number: u64,
-    /// How often a spare file was requested, whether or not there was one.
+    /// The number of requests for a spare file, including unsuccessful ones.
     requests: u64,
     is_closed: bool,
-    /// Directories of logs whose files are never taken.
+    /// The directories of logs whose files must not be recycled.
     excluded: BTreeSet<PathBuf>,
 }
 
 impl Pool {
-    /// Takes over what an earlier run left in `dir`.
+    /// Opens the pool, adopting the spare files that an earlier run left in `dir`.
     pub(crate) fn open(
         fs: &dyn FileSystem,
         dir: &Path,
@@ -60,7 +61,7 @@ impl Pool {
         for name in fs.list(dir)? {
             let path = dir.join(&name);
             let number = name.strip_suffix(SUFFIX).and_then(|stem| u64::from_str_radix(stem, 16).ok());
-            // Among the others: files whose writing a crash cut short. Their length does not tell how far they were written.
+            // This also removes files that a crash left unfinished, whose length does not show how much was written.
             let Some(number) = number.filter(|_| spares.files.len() < segments_max) else {
                 fs.remove(&path)?;
                 continue;
@@ -83,14 +84,14 @@ impl Pool {
         })
     }
 
-    /// None if there is no spare file, or none for segments of this size.
+    /// Takes a spare file, or returns `None` if none of this size is available.
     pub(crate) fn take(&self, segment_bytes: u64) -> Option<Spare> {
         if segment_bytes != self.segment_bytes {
             return None;
         }
         let mut spares = self.spares.lock();
         spares.requests += 1;
-        // A file that a reader holds would change under that reader.
+        // Skip files that a reader still holds, because reusing one would overwrite the data being read.
         let unread = spares.files.iter().position(|spare| Arc::strong_count(&spare.file) == 1);
         let spare = unread.map(|unread| spares.files.remove(unread));
         drop(spares);
@@ -98,7 +99,7 @@ impl Pool {
         spare
     }
 
-    /// Takes the file of a freed segment, or removes it. Durable at return.
+    /// Durably moves a freed segment's file into the pool, or deletes it if it cannot be reused.
     pub(crate) fn give(&self, fs: &dyn FileSystem, spare: Spare) -> io::Result<()> {
         let length = spare.file.length()?;
         let is_excluded = spare.path.parent().is_some_and(|dir| self.spares.lock().excluded.contains(dir));
@@ -107,8 +108,8 @@ impl Pool {
             fs.remove(&spare.path)?;
             return sync_parent(fs, &spare.path);
         };
-        // The log's directory is synced first: a file that is handed out again must not come back under its old name, where
-        // it would pass for a segment of the log.
+        // Sync the log's directory first. Otherwise a crash could restore a reused file under its old name, where it
+        // would be mistaken for a segment of that log.
         let moved = fs
             .rename(&spare.path, &path)
             .and_then(|()| sync_parent(fs, &spare.path))
@@ -121,15 +122,15 @@ impl Pool {
         self.spares.lock().excluded.insert(dir.to_owned());
     }
 
-    /// Writes one more spare file; false if the pool is full or closed, or `has_room` denies that so many more bytes may
-    /// be written. An unfinished file is removed.
-    pub(crate) fn fill_one(&self, fs: &dyn FileSystem, has_room: &dyn Fn(u64) -> bool) -> io::Result<bool> {
+    /// Writes one spare file. Returns false if the pool is full or closed, or if the callback reports that there is not
+    /// enough space for the given number of bytes. Removes the file if it cannot be completed.
+    pub(crate) fn fill_one(&self, fs: &dyn FileSystem, has_space: &dyn Fn(u64) -> bool) -> io::Result<bool> {
         let _filling = self.filling.lock();
         if self.is_closed() {
             return Ok(false);
         }
         let Some(path) = self.reserve() else { return Ok(false) };
-        let written = self.write_spare(fs, &path, has_room);
+        let written = self.write_spare(fs, &path, has_space);
         let (spare, result) = match written {
             Ok(Some(file)) => (Some(Spare { path, file }), Ok(true)),
             Ok(None) => (None, Ok(false)),
@@ -142,27 +143,27 @@ impl Pool {
         result
     }
 
-    /// None if there was no room.
+    /// Returns `None` if there is not enough disk space.
     fn write_spare(
         &self,
         fs: &dyn FileSystem,
         path: &Path,
-        has_room: &dyn Fn(u64) -> bool,
+        has_space: &dyn Fn(u64) -> bool,
     ) -> io::Result<Option<Arc<dyn File>>> {
         let unfinished = path.with_extension("new");
-        let written = write_zeros(fs, &unfinished, self.segment_bytes, has_room);
+        let written = write_zeros(fs, &unfinished, self.segment_bytes, has_space);
         let Ok(Some(file)) = written else {
             remove_if_there(fs, &unfinished);
             return written;
         };
-        // The name comes last: a file that has it was written and synced whole.
+        // Rename last, so that a file with the final name is always fully written and synced.
         fs.rename(&unfinished, path).inspect_err(|_| remove_if_there(fs, &unfinished))?;
         fs.sync_dir(&self.dir)?;
         Ok(Some(file))
     }
 
     pub(crate) fn start(&self, filler: WorkerHandle) {
-        assert!(self.filler.set(filler).is_ok(), "one worker fills a pool");
+        assert!(self.filler.set(filler).is_ok(), "the pool filler was started twice");
     }
 
     pub(crate) fn filler(&self) -> Option<&WorkerHandle> {
@@ -177,13 +178,13 @@ impl Pool {
         self.spares.lock().is_closed
     }
 
-    /// No file is begun any more.
+    /// Stops the pool from starting new files.
     pub(crate) fn close(&self) {
         self.spares.lock().is_closed = true;
         self.notify_filler();
     }
 
-    /// Waits for the file that is being written; false if it is still being written after `timeout`.
+    /// Waits for the file that is being written, if any. Returns false on timeout.
     pub(crate) fn wait_until_unfilled(&self, timeout: Duration) -> bool {
         self.filling.try_lock_for(timeout).is_some()
     }
@@ -194,7 +195,8 @@ impl Pool {
         }
     }
 
-    /// The name of one more file, if there is a place for it; `settle` must follow.
+    /// Reserves a slot and returns the path for its file, or `None` if the pool is full. The caller must then call
+    /// `settle`.
     fn reserve(&self) -> Option<PathBuf> {
         let mut spares = self.spares.lock();
         if spares.files.len() + spares.reserved >= self.segments_max {
@@ -213,7 +215,7 @@ impl Pool {
     }
 }
 
-/// A growing file that ended well short of a segment is not worth keeping, nor is an oversize one.
+/// Returns whether a file is close enough to the segment size to be worth reusing.
 fn fits(length: u64, segment_bytes: u64) -> bool {
     length >= segment_bytes - segment_bytes / 4 && length <= segment_bytes
 }
@@ -222,31 +224,31 @@ pub(crate) fn sync_parent(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     fs.sync_dir(path.parent().unwrap_or_else(|| Path::new("/")))
 }
 
-/// Removes the file after a failure. The disk is full or failing, and the caller reports the first error.
+/// Removes a file after a failure. Errors are only logged, because the caller reports the original error.
 fn remove_if_there(fs: &dyn FileSystem, path: &Path) {
     match fs.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::debug!(path = %path.display(), %error, "failed to remove an unfinished spare segment; the next start removes it");
+            tracing::debug!(path = %path.display(), %error, "failed to remove an unfinished spare segment; it will be removed at the next startup");
         }
         _ => {}
     }
 }
 
-/// None if there was no room, be it for the rest only.
+/// Creates a zero-filled file. Returns `None` if disk space runs low before or during the write.
 fn write_zeros(
     fs: &dyn FileSystem,
     path: &Path,
     length: u64,
-    has_room: &dyn Fn(u64) -> bool,
+    has_space: &dyn Fn(u64) -> bool,
 ) -> io::Result<Option<Arc<dyn File>>> {
-    if !has_room(length) {
+    if !has_space(length) {
         return Ok(None);
     }
     let file = fs.create(path)?;
     let zeros = vec![0; WRITE_BYTES];
     let mut at = 0;
     while at < length {
-        if !has_room(length - at) {
+        if !has_space(length - at) {
             return Ok(None);
         }
         let chunk = usize::try_from(length - at).map_or(zeros.len(), |rest| rest.min(zeros.len()));
@@ -280,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_a_reader_holds_is_not_handed_out() {
+    fn file_held_by_a_reader_is_not_reused() {
         let (fs, pool) = filled();
         let spare = pool.take(SEGMENT_BYTES).expect("a spare file");
         let reader = Arc::clone(&spare.file);
@@ -297,14 +299,14 @@ mod tests {
         fs.remove(&pool.take(SEGMENT_BYTES).expect("a spare file").path).expect("remove");
         let (dir, path) = (Path::new("/secrets"), PathBuf::from("/secrets/1.seg"));
         fs.create_dir(dir).expect("create directory");
-        let file = write_zeros(&fs, &path, SEGMENT_BYTES, &|_| true).expect("write").expect("room");
+        let file = write_zeros(&fs, &path, SEGMENT_BYTES, &|_| true).expect("write").expect("enough space");
         pool.exclude(dir);
         pool.give(&fs, Spare { path, file }).expect("give");
         assert!([dir, &pool.dir].iter().all(|dir| fs.list(dir).expect("list").is_empty()));
     }
 
     #[test]
-    fn files_of_another_size_are_neither_kept_nor_handed_out() {
+    fn files_of_another_size_are_not_reused() {
         let (fs, pool) = filled();
         assert!(pool.take(SEGMENT_BYTES / 2).is_none());
         drop(pool.take(SEGMENT_BYTES));
@@ -318,17 +320,17 @@ mod tests {
     }
 
     #[test]
-    fn a_file_for_which_room_runs_out_is_removed() {
+    fn unfinished_file_is_removed_when_space_runs_out() {
         for granted in 0..4_u64 {
             let fs = MemoryFileSystem::default();
             let dir = Path::new("/pool");
             fs.create_dir(dir).expect("create directory");
             let pool = Pool::open(&fs, dir, 3 * WRITE_BYTES as u64, 1).expect("open");
             let left = Cell::new(granted);
-            let has_room = |_| left.replace(left.get().saturating_sub(1)) > 0;
-            assert!(!pool.fill_one(&fs, &has_room).expect("no error"));
-            assert_eq!(fs.paths(), [] as [PathBuf; 0], "with room granted {granted} times");
-            assert!(pool.fill_one(&fs, &|_| true).expect("its place is free again"));
+            let has_space = |_| left.replace(left.get().saturating_sub(1)) > 0;
+            assert!(!pool.fill_one(&fs, &has_space).expect("no error"));
+            assert_eq!(fs.paths(), [] as [PathBuf; 0], "after {granted} successful space checks");
+            assert!(pool.fill_one(&fs, &|_| true).expect("the slot was released"));
         }
     }
 
@@ -337,12 +339,12 @@ mod tests {
         let fs = MemoryFileSystem::default();
         fs.create_dir(Path::new("/pool")).expect("create directory");
         let file = write_zeros(&fs, Path::new("/pool/x"), 2 * SYNC_BYTES + 1, &|_| true);
-        assert_eq!(file.expect("write").expect("room").length().expect("length"), 2 * SYNC_BYTES + 1);
+        assert_eq!(file.expect("write").expect("enough space").length().expect("length"), 2 * SYNC_BYTES + 1);
         assert_eq!(fs.syncs(), 3);
     }
 
     #[test]
-    fn a_freed_file_does_not_take_the_place_of_one_being_written() {
+    fn freed_file_does_not_take_a_reserved_slot() {
         let (fs, pool) = filled();
         let freed = pool.take(SEGMENT_BYTES).expect("a spare file");
         let place = pool.reserve();
@@ -363,12 +365,12 @@ mod tests {
     fn closing_waits_for_a_file_that_is_being_written_but_not_forever() {
         let (fs, pool) = filled();
         drop(pool.take(SEGMENT_BYTES));
-        let has_room = |_| {
+        let has_space = |_| {
             pool.close();
             assert!(!pool.wait_until_unfilled(Duration::ZERO));
             false
         };
-        assert!(!pool.fill_one(&fs, &has_room).expect("no error"));
+        assert!(!pool.fill_one(&fs, &has_space).expect("no error"));
         assert!(pool.wait_until_unfilled(Duration::ZERO));
     }
 }

@@ -1,6 +1,7 @@
-//! The next segment of a log, made while there is still room in the newest one: a file whose name is durable and
-//! whose header is zeros. Beginning it costs the flusher no sync of its own; one that was never begun is removed when
-//! the log is opened.
+//! Preallocates a log's next segment before the current one is full.
+//!
+//! A preallocated file has a durable directory entry and a zeroed header, so the flusher can start using it without an
+//! extra sync. An unused one is removed when the log is next opened.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -15,7 +16,7 @@ use crate::{
     store::sealed_file::TEMPORARY_SUFFIX,
 };
 
-/// One preallocation, from the flusher's request to the file.
+/// The state of one preallocation request.
 #[derive(Default)]
 pub(crate) struct PreallocatedSegment {
     state: Mutex<State>,
@@ -27,15 +28,15 @@ enum State {
     #[default]
     Idle,
     Requested,
-    Making,
-    /// The flusher needed the segment before anybody began to make it, and makes it itself.
+    Creating,
+    /// The flusher needed the segment before preallocation started, and creates the file itself.
     Cancelled,
-    /// None if making it failed.
-    Made(Option<Arc<dyn File>>),
+    /// `None` if creating the file failed.
+    Created(Option<Arc<dyn File>>),
 }
 
 impl PreallocatedSegment {
-    /// False if it has been requested before.
+    /// Requests preallocation. Returns false if it was already requested.
     pub(crate) fn request(&self) -> bool {
         let mut state = self.state.lock();
         let is_first = matches!(*state, State::Idle);
@@ -45,40 +46,40 @@ impl PreallocatedSegment {
         is_first
     }
 
-    /// False if the segment is not needed any more. Otherwise `finish` must follow.
+    /// Starts preallocation. Returns false if it is no longer needed. Otherwise the caller must call `finish`.
     pub(crate) fn begin(&self) -> bool {
         let mut state = self.state.lock();
         let is_requested = matches!(*state, State::Requested);
         if is_requested {
-            *state = State::Making;
+            *state = State::Creating;
         }
         is_requested
     }
 
     pub(crate) fn finish(&self, file: Option<Arc<dyn File>>) {
-        *self.state.lock() = State::Made(file);
+        *self.state.lock() = State::Created(file);
         self.finished.notify_all();
     }
 
-    /// The file, if there is one; called once. Waits only for a file that is being made at this moment, so a worker
-    /// that shares its thread with the background worker never waits.
+    /// Takes the file, if there is one. Called once. Blocks only if the file is being created right now, so it never
+    /// blocks when the caller shares a thread with the background worker.
     pub(crate) fn take(&self) -> Option<Arc<dyn File>> {
         let mut state = self.state.lock();
-        // A file made from now on would replace the one that the flusher makes, which has the same name.
+        // Cancel a pending request, because its file would replace the one that the flusher is about to create.
         if matches!(*state, State::Requested) {
             *state = State::Cancelled;
         }
-        while matches!(*state, State::Making) {
+        while matches!(*state, State::Creating) {
             self.finished.wait(&mut state);
         }
         match &mut *state {
-            State::Made(file) => file.take(),
-            State::Idle | State::Requested | State::Making | State::Cancelled => None,
+            State::Created(file) => file.take(),
+            State::Idle | State::Requested | State::Creating | State::Cancelled => None,
         }
     }
 }
 
-/// A file for a segment, without its final name: a recycled one if there is one.
+/// Returns a file for a new segment under a temporary name, reusing a spare file if one is available.
 pub(crate) fn unnamed(
     fs: &dyn FileSystem,
     pool: &Pool,
@@ -93,24 +94,25 @@ pub(crate) fn unnamed(
     Ok(Spare { path, file })
 }
 
-/// Bytes to write where a header goes: in a recycled file a whole page, which need not be read first then.
-pub(crate) fn header_room(file_bytes: u64) -> usize {
+/// Returns how many bytes to write for a header. In a recycled file this is a whole page, which avoids reading the
+/// page.
+pub(crate) fn header_write_bytes(file_bytes: u64) -> usize {
     let is_recycled = file_bytes >= PAGE_BYTES;
     if is_recycled { to_usize(PAGE_BYTES) } else { SEGMENT_HEADER_BYTES }
 }
 
-/// Durable at return.
-pub(crate) fn make(
+/// Durably creates a preallocated segment file at `path`.
+pub(crate) fn preallocate(
     fs: &dyn FileSystem,
     pool: &Pool,
     path: &Path,
     segment_bytes: u64,
 ) -> io::Result<Arc<dyn File>> {
     let unnamed = unnamed(fs, pool, path, segment_bytes)?;
-    let zeros = vec![0; header_room(unnamed.file.length()?)];
+    let zeros = vec![0; header_write_bytes(unnamed.file.length()?)];
     unnamed.file.write_all_at(&zeros, 0)?;
-    // The zeros are durable before the file has its name: after a crash in between, the header of a recycled file
-    // would be taken for one of this log.
+    // Sync the zeros before renaming. Otherwise, after a crash, a recycled file's old header could be mistaken for a
+    // header of this log.
     unnamed.file.sync()?;
     fs.rename(&unnamed.path, path)?;
     if !planted(Bug::NoDirectorySync) {

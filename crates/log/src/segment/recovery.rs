@@ -1,8 +1,8 @@
-//! Opening a log after any kind of stop.
+//! Recovers a log after a clean or unclean shutdown.
 //!
-//! Headers lead from the newest segment back to the purge point. A segment with a successor must be whole. The newest
-//! segment must be whole up to the recorded synced end; frames behind that end are taken as far as they prove
-//! themselves.
+//! Segment headers form a chain from the newest segment back to the purge point. A segment that has a successor must be
+//! intact. The newest segment must be intact up to the sync mark, and frames after the mark are kept up to the first
+//! one that fails verification.
 
 use std::{
     io,
@@ -30,7 +30,7 @@ pub(crate) struct Recovered {
     pub(crate) segments: Vec<Segment>,
     pub(crate) next_segment: SegmentNumber,
     pub(crate) continuation: Continuation,
-    /// None if nothing can be torn behind the last whole frame.
+    /// `None` if the log cannot have a torn tail.
     pub(crate) torn_tail: Option<TornTail>,
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct Recovery<'a> {
     pub(crate) fs: &'a dyn FileSystem,
     pub(crate) dir: &'a Path,
     pub(crate) facts: &'a LogFacts,
-    /// True if the log was closed in order: its sync mark is its very end then.
+    /// Whether the log was closed cleanly, in which case its sync mark is its exact end.
     pub(crate) closed: bool,
     pub(crate) log: u32,
 }
@@ -58,13 +58,13 @@ impl Recovery<'_> {
         numbers.sort_unstable();
         let begun = begun(self.fs, self.dir, &numbers)?;
         let next_segment = begun.last().map_or(SegmentNumber::FIRST, |newest| newest.next());
-        // The numbers of truncated segments are taken: their files may still be there, with headers that would lead
-        // from a new segment of the same number into frames that are gone.
+        // Never reuse the numbers of truncated segments. Their files may still exist, with headers that would link a
+        // new segment of the same number to removed frames.
         let next_segment = next_segment
             .max(self.facts.truncation.map_or(SegmentNumber::FIRST, |truncation| truncation.next_segment));
         let live: Vec<SegmentNumber> =
             begun.iter().copied().filter(|number| !self.is_truncated(*number)).collect();
-        // The chain is whole before anything is removed: a missing segment is reported with all other files still there.
+        // Validate the chain before removing anything, so that all other files are preserved if a segment is missing.
         let chain = self.chain(&live)?;
         self.remove_dead(&names, &chain)?;
         let mut segments = Vec::new();
@@ -81,8 +81,8 @@ impl Recovery<'_> {
                 }
             });
         }
-        // A truncated segment keeps frames of its own nonce behind its end, so it takes no more. Any other segment goes on
-        // with a new nonce: a crash may have left frames behind the end that chain to a lost one.
+        // A truncated segment still has frames with its nonce after its end, so it cannot be appended to. Any other
+        // segment continues with a new nonce, because a crash may have left later frames that chain to a lost one.
         let continuation = match (segments.last(), self.facts.truncation) {
             (Some(newest), Some(truncation)) if truncation.segment == newest.header.number => {
                 Continuation::Truncated
@@ -101,14 +101,14 @@ impl Recovery<'_> {
         self.facts.truncation.is_some_and(|truncation| truncation.removes(number))
     }
 
-    /// Oldest first: the newest live segment and those that it continues, down to the purge point.
+    /// Follows the headers from the newest live segment back to the purge point. Returns the segments oldest first.
     fn chain(&self, live: &[SegmentNumber]) -> Result<Vec<Found>, OpenError> {
         let marked = self
             .facts
             .sync_mark
             .filter(|mark| Some(mark.index) > self.facts.purged.map(|purged| purged.index));
-        // A mark above the purge point names a segment that was synced. Without the file every frame up to the mark is
-        // lost, and starting from an older segment would pass that over in silence.
+        // A sync mark above the purge point refers to a segment that was synced. If that file is missing, recovering
+        // from an older segment would silently lose the frames up to the mark.
         if let Some(mark) = marked.filter(|mark| live.last().is_none_or(|newest| *newest < mark.segment)) {
             return Err(self.missing(mark.segment));
         }
@@ -149,13 +149,13 @@ impl Recovery<'_> {
             HeaderError::Bad(what) => self.corrupt(&path, 0, what, self.facts.start_offset),
         })?;
         if !header.is_of(number, self.facts.replica, self.log) {
-            return Err(self.corrupt(&path, 0, "segment of another log", self.facts.start_offset));
+            return Err(self.corrupt(&path, 0, "segment belongs to another log", self.facts.start_offset));
         }
         Ok(Found { header, path, file })
     }
 
-    /// Removes segments that no header leads to, and their indexes: they were purged or truncated, and not yet recycled
-    /// when the process ended.
+    /// Removes the segments that are not on the chain, and their indexes. They were purged or truncated but had not
+    /// been recycled when the process exited.
     fn remove_dead(&self, names: &[String], chain: &[Found]) -> Result<(), OpenError> {
         let is_dead = |name: &&String| {
             let number = SegmentNumber::of_segment_file(name).or_else(|| SegmentNumber::of_index_file(name));
@@ -170,8 +170,8 @@ impl Recovery<'_> {
                 _ => {}
             }
         }
-        // Before anything is appended: a dead file that came back after a crash would share the directory with a live
-        // segment that has taken the next number.
+        // Sync before any append. Otherwise a crash could restore a dead file alongside a new segment that has the next
+        // number.
         self.fs.sync_dir(self.dir).map_err(|error| Fatal::new("sync directory", self.dir, &error))?;
         Ok(())
     }
@@ -179,15 +179,14 @@ impl Recovery<'_> {
     fn sealed(&self, found: Found, end: Predecessor) -> Result<Segment, OpenError> {
         let Found { header, path, file } = found;
         let whole = |extent: &Extent| extent.end_byte == end.end_byte && extent.link.chain == end.chain;
-        // The index is not synced and may be of an earlier life of the file: it counts only if it ends exactly where the
-        // successor begins.
+        // The index file is not synced and may be stale, so use it only if it ends exactly where the successor starts.
         let extent = match self.read_index(&header).filter(whole) {
             Some(extent) => extent,
             None => {
                 let extent = scan_extent(&file, &header, end.end_byte)
                     .map_err(|error| self.scan_failed(error, &path, &header))?;
                 if !whole(&extent) {
-                    let what = "segment is not the one that its successor continues";
+                    let what = "segment end does not match the next segment's header";
                     return Err(self.corrupt(&path, end.end_byte, what, header.base_offset));
                 }
                 self.write_index(&header, &extent)?;
@@ -204,14 +203,14 @@ impl Recovery<'_> {
         }
     }
 
-    /// None if the index is missing or damaged: the frames tell the same.
+    /// Reads a segment's index file. Returns `None` if it is missing or corrupt, in which case the caller rebuilds it.
     fn read_index(&self, header: &SegmentHeader) -> Option<Extent> {
         let path = self.dir.join(header.number.index_file());
         match sealed_file::load(self.fs, &path) {
             Ok(Some((INDEX_VERSION, content))) => Extent::decode(&content, header),
             Ok(_) => None,
             Err(error) => {
-                tracing::debug!(path = %path.display(), %error, "ignored a damaged segment index; it is rebuilt");
+                tracing::debug!(path = %path.display(), %error, "segment index is corrupt, rebuilding it");
                 None
             }
         }
@@ -220,7 +219,7 @@ impl Recovery<'_> {
     fn write_index(&self, header: &SegmentHeader, extent: &Extent) -> Result<(), OpenError> {
         let path = self.dir.join(header.number.index_file());
         let file = self.fs.create(&path).map_err(|error| Fatal::new("create", &path, &error))?;
-        // Not synced: an index that a crash loses or tears fails its checksum, and the frames are scanned again.
+        // No sync is needed. If a crash loses or tears the index, it is rebuilt from the frames.
         file.write_all_at(&sealed_file::encode(INDEX_VERSION, &extent.encode(header)), 0)
             .map_err(|error| Fatal::new("write", &path, &error))?;
         Ok(())
@@ -234,8 +233,8 @@ impl Recovery<'_> {
         let marked_byte =
             own_mark.map_or(0, |mark| mark.byte).max(own_truncation.map_or(0, |truncation| truncation.byte));
         let marked_byte = if planted(Bug::DamageCut) { 0 } else { marked_byte };
-        // Frames behind a truncation, or behind the end of a clean stop, were removed on purpose and still chain: they
-        // must not be read again. After an unclean stop the frames themselves say where they end.
+        // Frames after a truncation point or a clean shutdown's end were removed deliberately but still have valid
+        // checksums, so they must not be read. After an unclean shutdown, scan until the first invalid frame.
         let limit = match own_truncation {
             Some(truncation) => truncation.byte,
             None if self.closed => marked_byte.max(SEGMENT_HEADER_BYTES as u64),
@@ -250,7 +249,7 @@ impl Recovery<'_> {
                 Err(ScanError::Bad { at, what }) if at < marked_byte => {
                     return Err(self.corrupt(&path, at, what, extent.end_offset));
                 }
-                // Above all that was ever recorded as synced: a torn tail, or what the file held before.
+                // This is above the sync mark, so it is a torn tail or the stale contents of a recycled file.
                 Err(ScanError::Bad { .. }) => break,
                 Err(ScanError::Io(error)) => return Err(Fatal::new("read", &path, &error).into()),
             }
@@ -259,20 +258,20 @@ impl Recovery<'_> {
             return Err(self.corrupt(
                 &path,
                 extent.end_byte,
-                "file ends before its synced end",
+                "file ends before its last synced frame",
                 extent.end_offset,
             ));
         }
-        // An epoch mark may stand behind the last frame; the next run draws another nonce after it.
+        // Include any epoch mark after the last frame. The next append writes another mark after it.
         extent.end_byte = scanner.byte();
         extent.link = scanner.link();
-        // The recovered frames may be in the page cache only, but count as durable from here on.
+        // The recovered frames may exist only in the page cache, so sync them before treating them as durable.
         file.sync().map_err(|error| Fatal::new("sync", &path, &error))?;
         Ok(Segment { header, path, file, file_bytes: length, extent, sealed: false })
     }
 
-    /// Nothing after a stop in order, or a truncation: the end is recorded then, and frames behind it were removed on
-    /// purpose.
+    /// Returns the range to check for a torn tail. Returns `None` after a clean shutdown or a truncation, because the
+    /// end is then recorded and any frames after it were removed deliberately.
     fn torn_tail(&self, newest: &Segment) -> Option<TornTail> {
         let is_truncated =
             self.facts.truncation.is_some_and(|truncation| truncation.segment == newest.header.number);
@@ -280,8 +279,8 @@ impl Recovery<'_> {
     }
 }
 
-/// The segments of a log that were begun, oldest first: all but files made ahead of need. The header of a segment
-/// is durable before its successor's is written, but maybe not before its successor's file is made.
+/// Returns `numbers` without the trailing preallocated files. There can be more than one, because a segment's header is
+/// durable before its successor's header is written, but not necessarily before its successor's file is created.
 fn begun<'a>(
     fs: &dyn FileSystem,
     dir: &Path,

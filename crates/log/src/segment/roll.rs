@@ -1,7 +1,7 @@
-//! The end of a segment.
+//! The policy for starting a new segment.
 
-/// A segment ends when the next frame finds no room in it, or when that frame is `age_ms` younger than the oldest
-/// one in it that holds events.
+/// When to start a new segment. A log rolls when the next frame would exceed `segment_bytes`, or is at least `age_ms`
+/// newer than the segment's oldest frame that contains events.
 #[derive(Clone, Copy, Debug)]
 pub struct RollPolicy {
     pub segment_bytes: u64,

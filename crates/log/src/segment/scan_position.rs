@@ -1,4 +1,4 @@
-//! Where a scan of a segment stands, and the proof that a frame continues the log there.
+//! Tracks the position of a segment scan and verifies that each frame continues the log.
 
 use crate::{
     error::ScanError,
@@ -6,7 +6,7 @@ use crate::{
     segment::index::Entry,
 };
 
-/// The frames from here up to `end_byte` are still to be scanned.
+/// The position of a scan. The frames from `byte` up to `end_byte` remain to be read.
 pub(super) struct ScanPosition {
     pub(super) byte: u64,
     pub(super) end_byte: u64,
@@ -15,11 +15,11 @@ pub(super) struct ScanPosition {
     pub(super) next_offset: u64,
 }
 
-/// The header of the frame at the position. The payload is not proven yet.
-pub(super) struct ProvenHeader {
+/// A verified frame header. The payload has not been verified yet.
+pub(super) struct VerifiedHeader {
     pub(super) header: FrameHeader,
     pub(super) payload_crc: u32,
-    /// Link that the header behind the frame continues.
+    /// The link for the next header.
     pub(super) link: Link,
 }
 
@@ -37,9 +37,12 @@ impl ScanPosition {
         self.byte + HEADER_BYTES as u64
     }
 
-    /// Proves the header at the position: by the chain, by its place in the log, and by the end of the segment. None
-    /// for an epoch mark, which the position has passed then.
-    pub(super) fn prove(&mut self, header: &[u8; HEADER_BYTES]) -> Result<Option<ProvenHeader>, ScanError> {
+    /// Verifies the header at this position against the checksum chain, the expected index and offset, and the end of
+    /// the segment. If it is an epoch mark, advances past it and returns `None`.
+    pub(super) fn verify(
+        &mut self,
+        header: &[u8; HEADER_BYTES],
+    ) -> Result<Option<VerifiedHeader>, ScanError> {
         match frame::parse(header, self.link).map_err(|what| self.bad(what))? {
             Parsed::Epoch { link } => {
                 self.link = link;
@@ -47,19 +50,19 @@ impl ScanPosition {
                 Ok(None)
             }
             Parsed::Frame { header, payload_crc, link } => {
-                // A chain proves the order within one segment; only this proves that nothing of the log is missing.
+                // The chain verifies only the order within a segment. This check detects gaps in the log.
                 if header.position.index != self.next_index || header.base_offset != self.next_offset {
                     return Err(self.bad("frame does not continue the log"));
                 }
                 if self.byte + header.disk_bytes() > self.end_byte {
-                    return Err(self.bad("frame cut short"));
+                    return Err(self.bad("frame is incomplete"));
                 }
-                Ok(Some(ProvenHeader { header, payload_crc, link }))
+                Ok(Some(VerifiedHeader { header, payload_crc, link }))
             }
         }
     }
 
-    /// Moves behind the frame.
+    /// Advances past the frame.
     pub(super) fn pass(&mut self, header: &FrameHeader, link: Link) {
         self.byte += header.disk_bytes();
         self.link = link;
@@ -68,10 +71,10 @@ impl ScanPosition {
         assert!(self.byte <= self.end_byte, "invariant violation: a scan passed the end of its segment");
     }
 
-    /// An error unless `length` bytes from `from` on end within the segment.
+    /// Fails unless the `length` bytes starting at `from` are within the segment.
     pub(super) fn check_range(&self, from: u64, length: usize) -> Result<(), ScanError> {
         let fits = from.checked_add(length as u64).is_some_and(|end| end <= self.end_byte);
-        if fits { Ok(()) } else { Err(self.bad("frame cut short")) }
+        if fits { Ok(()) } else { Err(self.bad("frame is incomplete")) }
     }
 
     pub(super) fn bad(&self, what: &'static str) -> ScanError {

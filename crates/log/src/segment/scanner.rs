@@ -1,5 +1,4 @@
-//! Reads the frames of a segment in order and believes none that is not proven: chained header, place in the
-//! log, payload checksum.
+//! Reads a segment's frames in order, verifying each one's header chain, position in the log and payload checksum.
 
 use std::sync::Arc;
 
@@ -13,7 +12,7 @@ use crate::{
     fs::File,
     segment::SegmentHeader,
     segment::index::{Entry, Extent, Placed},
-    segment::scan_position::{ProvenHeader, ScanPosition},
+    segment::scan_position::{ScanPosition, VerifiedHeader},
 };
 
 const WINDOW_BYTES: usize = 256 * 1024;
@@ -26,7 +25,7 @@ pub(crate) struct Scanner {
 }
 
 impl Scanner {
-    /// Frames from `start` up to `end_byte`.
+    /// Creates a scanner for the frames from `start` up to `end_byte`.
     pub(crate) fn new(file: Arc<dyn File>, start: Entry, end_byte: u64) -> Self {
         let position = ScanPosition::new(start, end_byte);
         Self { file, position, window: Bytes::new(), window_byte: start.byte }
@@ -40,17 +39,18 @@ impl Scanner {
         self.position.link
     }
 
-    /// Index of the frame that `next` would return.
+    /// Returns the index of the frame that `next` would return.
     pub(crate) fn next_index(&self) -> u64 {
         self.position.next_index
     }
 
-    /// None at `end_byte` exactly. After an error the scanner stands before the bad frame.
+    /// Returns the next frame, or `None` at exactly `end_byte`. After an error, the scanner is positioned before the
+    /// invalid frame.
     pub(crate) fn next(&mut self) -> Result<Option<(Frame, Placed)>, ScanError> {
         self.next_if(|_| true)
     }
 
-    /// As [`Self::next`]; also None before a frame that is not `wanted`, whose payload is not read then.
+    /// Like [`Self::next`], but returns `None` without reading the payload if `wanted` rejects the header.
     pub(crate) fn next_if(
         &mut self,
         wanted: impl Fn(&FrameHeader) -> bool,
@@ -58,17 +58,17 @@ impl Scanner {
         while !self.position.is_at_end() {
             let header = self.take(self.position.byte, HEADER_BYTES)?;
             let header: &[u8; HEADER_BYTES] =
-                header.first_chunk().ok_or_else(|| self.position.bad("frame cut short"))?;
-            let Some(proven) = self.position.prove(header)? else { continue };
-            let ProvenHeader { header, payload_crc, link } = proven;
+                header.first_chunk().ok_or_else(|| self.position.bad("frame is incomplete"))?;
+            let Some(verified) = self.position.verify(header)? else { continue };
+            let VerifiedHeader { header, payload_crc, link } = verified;
             if !wanted(&header) {
                 return Ok(None);
             }
             let payload = self.take(self.position.payload_byte(), header.payload_bytes as usize)?;
-            let is_believed =
+            let skips_checksum =
                 planted(Bug::TornTailServed) || planted(Bug::ZeroesServed) && payload.ends_with(&[0; 8]);
-            if crc32fast::hash(&payload) != payload_crc && !is_believed {
-                return Err(self.position.bad("payload checksum differs"));
+            if crc32fast::hash(&payload) != payload_crc && !skips_checksum {
+                return Err(self.position.bad("payload checksum mismatch"));
             }
             let ScanPosition { byte, link: before, .. } = self.position;
             let placed = Placed { header: header.clone(), byte, before, after: link };
@@ -78,14 +78,14 @@ impl Scanner {
         Ok(None)
     }
 
-    /// Pushes the frames up to `index`, or all up to the end where there is none, onto `extent`, which ends where the
-    /// scanner stands.
+    /// Adds the frames up to `index`, or all remaining frames if it is `None`, to `extent`. The extent must end at the
+    /// scanner's position.
     fn extend(mut self, mut extent: Extent, index: Option<u64>) -> Result<Extent, ScanError> {
         while index.is_none_or(|index| self.position.next_index <= index) {
             let Some((_, placed)) = self.next()? else { break };
             extent.push(&placed);
         }
-        // An epoch mark may stand behind the last frame. It belongs to the extent of a whole segment.
+        // A complete segment's extent includes any epoch mark after the last frame.
         extent.end_byte = self.position.byte;
         extent.link = self.position.link;
         Ok(extent)
@@ -98,7 +98,7 @@ impl Scanner {
             return Ok(self.window.slice(start..end));
         }
         let wanted = to_usize(self.position.end_byte - from).min(length.max(WINDOW_BYTES));
-        // A payload larger than the window begins in the one that its header was read with.
+        // Reuse the start of the payload that was already read together with its header.
         let held = self.window.get(start..).unwrap_or_default();
         let mut window = vec![0; wanted];
         window[..held.len()].copy_from_slice(held);
@@ -107,13 +107,13 @@ impl Scanner {
         self.window = Bytes::from(window);
         self.window_byte = from;
         if filled < length {
-            return Err(self.position.bad("frame cut short"));
+            return Err(self.position.bad("frame is incomplete"));
         }
         Ok(self.window.slice(..length))
     }
 }
 
-/// The frames up to `end_byte`, from the segment alone.
+/// Rebuilds a segment's extent by scanning its frames up to `end_byte`.
 pub(crate) fn scan_extent(
     file: &Arc<dyn File>,
     header: &SegmentHeader,
@@ -123,7 +123,7 @@ pub(crate) fn scan_extent(
     Scanner::new(file.clone(), extent.entries[0], end_byte).extend(extent, None)
 }
 
-/// The frames of `extent` up to `index`, which is one of them.
+/// Returns `extent` truncated after `index`, which must be one of its frames.
 pub(crate) fn truncated_extent(
     file: &Arc<dyn File>,
     extent: &Extent,

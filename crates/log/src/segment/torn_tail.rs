@@ -1,6 +1,6 @@
-//! The look at what a crash left behind the end of a log.
+//! Detects a torn write after the end of a log.
 //!
-//! Nothing is read until somebody asks: few do, and a node has many logs.
+//! The check is lazy, because a node has many logs and the result is rarely needed.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -12,11 +12,11 @@ use crate::{
     segment::Segment,
 };
 
-/// A torn tail is looked for in so many bytes behind the end. The first pages of the last round may be lost and later
-/// ones kept, but a disk that keeps pages so far apart and none between them is not worth reading all of a segment.
+/// How far past the end to search for a torn tail. A crash can lose the first pages of the last write and keep later
+/// ones, but a gap larger than this is too unlikely to justify reading the whole segment.
 const TORN_TAIL_BYTES_MAX: u64 = 1024 * 1024;
 
-/// The bytes behind the last whole frame of a log that was not stopped in order.
+/// The bytes after the last complete frame of a log that was not shut down cleanly.
 #[derive(Clone)]
 pub(crate) struct TornTail {
     file: Arc<dyn File>,
@@ -39,9 +39,8 @@ impl TornTail {
         }
     }
 
-    /// True if a header of the segment's own nonce stands there: the log was stopped in the middle of a write, or lost a
-    /// frame above the recorded synced end. Bytes of other nonces are what a recycled file held before, and say nothing.
-    /// Blocking.
+    /// Returns whether the tail contains a header with the segment's nonce, which means that a write was interrupted or
+    /// a frame above the sync mark was lost. Headers with other nonces are stale contents of a recycled file. Blocking.
     pub(crate) fn is_there(&self) -> Result<bool, ReadError> {
         let mut tail = vec![0; to_usize(self.bytes)];
         let read = self.file.read_at(&mut tail, self.byte);
@@ -49,7 +48,7 @@ impl TornTail {
         let is_torn = frame::holds_nonce(&tail, self.nonce);
         if is_torn {
             let (path, byte) = (self.path.display(), self.byte);
-            tracing::warn!(%path, byte, "found a torn tail; the log ends before it");
+            tracing::warn!(%path, byte, "found an incomplete write (torn tail) at the end of the log, ignoring it");
         }
         Ok(is_torn)
     }

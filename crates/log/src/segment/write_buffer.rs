@@ -1,4 +1,4 @@
-//! Bytes on their way into one file: small parts are copied together, large ones are written from where they are.
+//! A buffer for vectored writes to one file. Small parts are copied together, and large parts are written in place.
 
 use std::{io, io::IoSlice, ops::Range};
 
@@ -6,15 +6,15 @@ use bytes::Bytes;
 
 use crate::fs::File;
 
-/// From this length on, one more part of a write costs less than copying it.
+/// From this size on, adding a part to the vectored write is cheaper than copying it.
 const SHARED_BYTES_MIN: usize = 4096;
-/// Less than a page is ever filled up.
+/// Padding is always smaller than a page.
 const PADDING_BYTES_MAX: usize = 4096;
 static ZEROS: [u8; PADDING_BYTES_MAX] = [0; PADDING_BYTES_MAX];
 
-/// A round's frames of one log are handed to the kernel in pieces of about this size.
+/// The buffer is written out when it reaches this size.
 const FULL_BYTES: usize = 4 * 1024 * 1024;
-/// Memory that the buffer holds between rounds. There is one buffer per data directory.
+/// The maximum capacity retained between rounds. There is one buffer per data directory.
 const KEPT_BYTES: usize = 2 * FULL_BYTES;
 
 #[derive(Default)]
@@ -58,7 +58,7 @@ impl WriteBuffer {
         self.parts.push(Part::Shared(part.clone()));
     }
 
-    /// Writes all parts from byte `start` on, and `padding` zeros, less than a page, behind them.
+    /// Writes all parts at byte `start`, followed by `padding` zeros. `padding` must be smaller than a page.
     pub(crate) fn write(&self, file: &dyn File, start: u64, padding: usize) -> io::Result<()> {
         let mut parts: Vec<IoSlice<'_>> =
             self.parts.iter().map(|part| IoSlice::new(self.part(part))).collect();
@@ -66,7 +66,11 @@ impl WriteBuffer {
             parts.push(IoSlice::new(&ZEROS[..padding]));
         }
         let bytes: usize = parts.iter().map(|part| part.len()).sum();
-        assert_eq!(bytes, self.bytes + padding, "invariant violation: the parts are not what was buffered");
+        assert_eq!(
+            bytes,
+            self.bytes + padding,
+            "invariant violation: the parts do not add up to the buffered length"
+        );
         file.write_parts_at(&parts, start)
     }
 

@@ -1,5 +1,5 @@
-//! Writes one log's frames: places them in segments, rolls, and leaves the syncing of the newest segment to the
-//! round. The flusher owns one writer per log.
+//! Writes one log's frames to segments and rolls to new segments. The flusher owns one writer per log and syncs the
+//! newest segment at the end of each round.
 
 use std::{path::Path, sync::Arc};
 
@@ -24,26 +24,26 @@ use crate::{
 
 /// Smallest synced range worth handing to the page cache for eviction.
 const WRITEBACK_BYTES_MIN: u64 = 1024 * 1024;
-/// Placed frames that a writer has room for between rounds.
+/// The capacity of `placed` that is retained between rounds.
 const PLACED_KEPT: usize = 256;
 
-/// Parts that a writer works with in one round.
+/// The resources that a writer uses during a round.
 pub(crate) struct WriteContext<'a> {
     pub(crate) store: &'a StoreShared,
     pub(crate) log: &'a LogShared,
     pub(crate) roll: RollPolicy,
-    /// The store's one buffer. Empty whenever another log is written.
+    /// The buffer shared by all logs. It must be empty before another log is written.
     pub(crate) buffer: &'a mut WriteBuffer,
 }
 
 pub(crate) struct SegmentWriter {
     pub(crate) active: Option<ActiveSegment>,
     pub(crate) next_segment: SegmentNumber,
-    /// Position of the last frame, or the purge point where there is none.
+    /// The position of the last frame, or the purge point if there are no frames.
     pub(crate) previous: Option<Position>,
-    /// Frames that were placed and are not published.
+    /// Frames that have been placed but not yet published.
     placed: Vec<Placed>,
-    /// Ranges of segments that have ended.
+    /// Written ranges of sealed segments, pending page cache eviction.
     written: Vec<WrittenRange>,
     preallocated: Arc<PreallocatedSegment>,
 }
@@ -59,7 +59,8 @@ impl SegmentWriter {
         Self { active, next_segment, previous, placed: Vec::new(), written: Vec::new(), preallocated }
     }
 
-    /// Gives the frame its place on disk. Nothing of it is durable before `write_out`, a sync and `publish`.
+    /// Assigns the frame a location on disk and buffers it. It is not durable until `write_out` and a sync, and not
+    /// readable from disk until `publish`.
     pub(crate) fn place(&mut self, context: &mut WriteContext<'_>, frame: &Frame) -> Result<(), Fatal> {
         let index = frame.header.position.index;
         assert!(
@@ -74,8 +75,8 @@ impl SegmentWriter {
         let start = context.buffer.bytes();
         let mut before = active.link;
         if active.continuation == Continuation::NewEpoch {
-            // A crash may have left frames of the same nonce behind the end, chained to a frame that was lost. The
-            // mark starts another nonce, so they can never be taken for frames of this run.
+            // A crash may have left frames with the same nonce after the end, chained to a lost frame. Switch to a new
+            // nonce so that they cannot be mistaken for frames from this run.
             before = frame::encode_epoch(context.store.nonce(), before, context.buffer);
             active.continuation = Continuation::Open;
         }
@@ -90,7 +91,7 @@ impl SegmentWriter {
                 segment: self.preallocated.clone(),
             });
         }
-        // Readers learn of the place only with `publish`, after the sync.
+        // Readers see the location only when `publish` is called after the sync.
         self.placed.push(Placed { header: frame.header.clone(), byte, before, after });
         self.previous = Some(frame.header.position);
         if context.buffer.is_full() {
@@ -99,7 +100,7 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Hands the placed frames to the kernel.
+    /// Writes the buffered frames to the file without syncing.
     pub(crate) fn write_out(&mut self, buffer: &mut WriteBuffer) -> Result<(), Fatal> {
         let Some(active) = self.active.as_mut().filter(|_| buffer.bytes() > 0) else { return Ok(()) };
         let start = active.end_byte.checked_sub(buffer.bytes() as u64);
@@ -113,14 +114,14 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// The file that must be synced before `publish`.
+    /// Returns the file that must be synced before `publish`, if any.
     pub(crate) fn take_dirty(&mut self) -> Option<DirtyFile> {
         let active = self.active.as_mut().filter(|active| active.is_dirty)?;
         active.is_dirty = false;
         Some(DirtyFile { file: active.file.clone(), path: active.path.clone() })
     }
 
-    /// Ranges that were written and synced since the last call, once they are large enough.
+    /// Returns the ranges that were written and synced since the last call, once they are large enough to evict.
     pub(crate) fn take_written(&mut self) -> Vec<WrittenRange> {
         let mut written = std::mem::take(&mut self.written);
         if let Some(active) = &mut self.active {
@@ -129,9 +130,9 @@ impl SegmentWriter {
         written
     }
 
-    /// The placed frames are durable: readers may find them on disk.
+    /// Makes the placed frames readable from disk. They must already be durable.
     pub(crate) fn publish(&mut self, log: &LogShared) {
-        // An acknowledgement may follow: a frame that no sync covers must not be among them.
+        // The frames may be acknowledged next, so all of them must have been synced.
         assert!(
             self.active.as_ref().is_none_or(|active| !active.is_dirty),
             "invariant violation: frames are published before they are synced"
@@ -140,21 +141,21 @@ impl SegmentWriter {
         self.placed.shrink_to(PLACED_KEPT);
     }
 
-    /// Ends the active segment and starts one that begins with `first`.
+    /// Seals the active segment and starts a new one whose first frame is `first`.
     fn roll(&mut self, context: &mut WriteContext<'_>, first: &FrameHeader) -> Result<(), Fatal> {
-        // The old segment is durable before the new one has a header: a segment with a successor is never torn.
+        // Sync the old segment before writing the new header, so that a segment with a successor is never torn.
         self.write_out(context.buffer)?;
         if let Some(dirty) = self.take_dirty() {
             dirty.sync()?;
         }
-        // Published before the segment is sealed, so that its index covers all of its frames.
+        // Publish before sealing, so that the segment's index covers all of its frames.
         self.publish(context.log);
         if let Some((header, content)) = context.log.seal_newest() {
             let path = context.log.dir.join(header.number.index_file());
             context.store.background.add(BackgroundJob::WriteIndex { path, content });
         }
         if let Some(active) = &mut self.active {
-            // Only now: pages that are not synced are dirty, and the kernel does not drop them.
+            // This must follow the sync, because the kernel does not evict dirty pages.
             self.written.extend(active.take_last_writeback());
         }
         let header = SegmentHeader {
@@ -169,7 +170,7 @@ impl SegmentWriter {
         };
         self.next_segment = self.next_segment.next();
         let preallocated = std::mem::take(&mut self.preallocated).take();
-        // A file made ahead has its name but not its header yet: header and first frames share the round's sync.
+        // A preallocated file is already in place, so its header can share this round's sync with the first frames.
         let is_dirty = preallocated.is_some();
         let segment = match preallocated {
             Some(file) => begin(file, context.log, header)?,
@@ -183,14 +184,14 @@ impl SegmentWriter {
     }
 }
 
-/// A new segment, durable with its name, in a recycled file if there is one.
+/// Durably creates a new segment, reusing a spare file if one is available.
 fn create(context: &WriteContext<'_>, header: SegmentHeader) -> Result<Segment, Fatal> {
     let (store, dir) = (context.store, &context.log.dir);
     let path = dir.join(header.number.segment_file());
     let unnamed = preallocated::unnamed(&*store.fs, &store.pool, &path, context.roll.segment_bytes)
         .map_err(|error| Fatal::new("create", &path, &error))?;
     let file_bytes = write_header(&*unnamed.file, &unnamed.path, &header)?;
-    // The header is durable before the file has its name: a recycled file never shows an old header under a new name.
+    // Sync the header before renaming, so that a recycled file never has its old header under its new name.
     unnamed.file.sync().map_err(|error| Fatal::new("sync", &unnamed.path, &error))?;
     store.fs.rename(&unnamed.path, &path).map_err(|error| Fatal::new("rename", &path, &error))?;
     if !planted(Bug::NoDirectorySync) {
@@ -200,8 +201,8 @@ fn create(context: &WriteContext<'_>, header: SegmentHeader) -> Result<Segment, 
     Ok(Segment { header, path, file: unnamed.file, file_bytes, extent, sealed: false })
 }
 
-/// A new segment in a file that has its name. Its header becomes durable together with its first frames: before that,
-/// neither has been acknowledged.
+/// Starts a segment in a preallocated file. The header becomes durable together with the first frames, which are not
+/// acknowledged until then.
 fn begin(file: Arc<dyn File>, log: &LogShared, header: SegmentHeader) -> Result<Segment, Fatal> {
     let path = log.dir.join(header.number.segment_file());
     let file_bytes = write_header(&*file, &path, &header)?;
@@ -209,13 +210,17 @@ fn begin(file: Arc<dyn File>, log: &LogShared, header: SegmentHeader) -> Result<
     Ok(Segment { header, path, file, file_bytes, extent, sealed: false })
 }
 
-/// Returns the length of the file before.
+/// Writes the header and returns the file's previous length.
 fn write_header(file: &dyn File, path: &Path, header: &SegmentHeader) -> Result<u64, Fatal> {
     let write = || {
         let mut bytes = header.encode();
-        assert_eq!(bytes.len(), SEGMENT_HEADER_BYTES, "invariant violation: a header has its own sectors");
+        assert_eq!(
+            bytes.len(),
+            SEGMENT_HEADER_BYTES,
+            "invariant violation: the segment header has the wrong length"
+        );
         let file_bytes = file.length()?;
-        bytes.resize(preallocated::header_room(file_bytes), 0);
+        bytes.resize(preallocated::header_write_bytes(file_bytes), 0);
         file.write_all_at(&bytes, 0)?;
         Ok(file_bytes)
     };

@@ -1,13 +1,13 @@
-//! The first failed write or sync of a data directory, which is final.
+//! Records a data directory's first failed write or sync, which is permanent.
 
 use std::sync::OnceLock;
 
 use crate::error::Fatal;
 
-/// Called once, at the first failed write or sync. Must not block.
+/// A callback that runs once, on the first failed write or sync. Must not block.
 pub type OnFatal = Box<dyn Fn(&Fatal) + Send + Sync>;
 
-/// Remembers the first failure. After a failed sync the kernel may call lost pages clean, so nothing is retried.
+/// The first fatal error. Nothing is retried, because the kernel may mark lost pages as clean after a failed sync.
 pub(crate) struct FatalLatch {
     fatal: OnceLock<Fatal>,
     on_fatal: OnFatal,

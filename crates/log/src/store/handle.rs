@@ -1,4 +1,4 @@
-//! The end of a store: its workers stop with the last user.
+//! Store shutdown. The workers stop when the last handle is dropped.
 
 use std::{
     collections::HashMap,
@@ -15,16 +15,16 @@ use crate::{
     store::{identity::Identity, shared::StoreShared},
 };
 
-/// A close waits this long for the chunk of a spare segment that is being written.
+/// How long shutdown waits for a spare segment write that is in progress.
 const FILLING_ENDS_MAX: Duration = Duration::from_secs(5);
 
-/// Shared by all clones of a store and of its logs; the workers end with the last of them.
+/// The state shared by all clones of a store and its logs. Dropping it stops the workers.
 pub(crate) struct StoreHandle {
     pub(crate) shared: Arc<StoreShared>,
     pub(crate) identity: Identity,
     pub(crate) logs: Mutex<HashMap<String, LogSlot>>,
     pub(crate) files_saved: AtomicU64,
-    /// Held while stopping, so that nobody returns from that before the workers have ended.
+    /// Held during shutdown, so that concurrent callers also wait for the workers to exit.
     stopping: Mutex<()>,
 }
 
@@ -42,29 +42,29 @@ impl StoreHandle {
         }
     }
 
-    /// Ends the workers and releases the directory.
+    /// Stops the workers and unlocks the directory.
     pub(crate) fn stop(&self, stop: Stop) {
         let shared = &self.shared;
         shared.queue.stop(stop);
         shared.pool.close();
         shared.index_builder.close();
-        // The last user may be a callback in a round of the flusher. The workers then end by themselves, and the lock
-        // is released with the last of them.
+        // The last handle may be dropped by a callback on the flusher, which cannot join itself. The workers then exit
+        // on their own, and the last one releases the lock.
         if shared.queue.flusher().is_some_and(WorkerHandle::is_current) {
             return;
         }
         let _stopping = self.stopping.lock();
-        // A store that could not start its flusher has a background worker that nobody else stops.
+        // If the flusher failed to start, nothing else will stop the background worker.
         if shared.queue.flusher().is_none() {
             shared.background.stop();
         }
-        // The flusher ends the background worker, whose jobs come from it alone.
+        // The flusher stops the background worker, because it is the only source of background jobs.
         for worker in [shared.queue.flusher(), shared.background.worker()].into_iter().flatten() {
             worker.join();
         }
         shared.index_builder.join();
         if !shared.pool.wait_until_unfilled(FILLING_ENDS_MAX) {
-            // A file may still get a name in the directory, so the lock stays until the last user has gone.
+            // A file may still be renamed into the directory, so keep the lock until the last reference is dropped.
             tracing::warn!(dir = %shared.dir.display(), "a spare segment is still being written; the directory stays locked");
             return;
         }

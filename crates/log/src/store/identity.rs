@@ -1,4 +1,4 @@
-//! The data directory's identity, and the making of a new directory.
+//! The data directory's identity, and the initialization of new directories.
 
 use std::{path::Path, sync::Arc};
 
@@ -20,7 +20,7 @@ const IDENTITY_NAME: &str = "identity";
 /// whenever existing directories become unreadable, so that they are rejected at startup.
 const IDENTITY_VERSION: u32 = 3;
 
-/// Drawn when the directory is made.
+/// The identity of a data directory, assigned when it is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: [u8; 16],
@@ -28,7 +28,7 @@ pub struct Identity {
     pub incarnation: [u8; 16],
 }
 
-/// The place of a new node in its cluster.
+/// The cluster ID and node ID for a new node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterMember {
     pub cluster: [u8; 16],
@@ -36,14 +36,14 @@ pub struct ClusterMember {
 }
 
 impl ClusterMember {
-    /// The place of the first node of a new cluster.
+    /// Returns the IDs for the first node of a new cluster.
     #[must_use]
     pub fn first(environment: &Environment) -> Self {
-        Self { cluster: draw(environment), node: 1 }
+        Self { cluster: random_id(environment), node: 1 }
     }
 }
 
-fn draw(environment: &Environment) -> [u8; 16] {
+fn random_id(environment: &Environment) -> [u8; 16] {
     let mut bytes = [0; 16];
     environment.random().fill(&mut bytes);
     bytes
@@ -64,13 +64,14 @@ impl Identity {
     }
 }
 
-/// The identity and the journal of `dir`, which is made into the data directory of a node at `place` if it is none.
+/// Returns the identity and journal of `dir`. If it is not a data directory yet, initializes it with the IDs from
+/// `member`.
 pub(super) fn open_or_create(
     environment: &Environment,
     fs: &Arc<dyn FileSystem>,
     dir: &Path,
     segment_bytes: u64,
-    place: impl FnOnce() -> ClusterMember,
+    member: impl FnOnce() -> ClusterMember,
 ) -> Result<(Identity, Journal), OpenError> {
     let path = dir.join(IDENTITY_NAME);
     if let Some((version, content)) = sealed_file::load(&**fs, &path)? {
@@ -88,22 +89,26 @@ pub(super) fn open_or_create(
         fs.create_dir(&inner).map_err(|error| Fatal::new("create directory", &inner, &error))?;
         let names = fs.list(&inner).map_err(|error| Fatal::new("list", &inner, &error))?;
         if !names.is_empty() {
-            return Err(OpenError::corrupt(&path, 0, "identity is missing from a directory in use"));
+            return Err(OpenError::corrupt(
+                &path,
+                0,
+                "the identity file is missing, but the directory contains data",
+            ));
         }
     }
     sync_ancestors(&**fs, dir)?;
     let journal = Journal::create(environment, fs.clone(), dir, segment_bytes)?;
-    let ClusterMember { cluster, node } = place();
-    let identity = Identity { cluster, node, incarnation: draw(environment) };
+    let ClusterMember { cluster, node } = member();
+    let identity = Identity { cluster, node, incarnation: random_id(environment) };
     let temporary = dir.join(format!("{IDENTITY_NAME}{TEMPORARY_SUFFIX}"));
     let bytes = sealed_file::encode(IDENTITY_VERSION, &identity.encode());
-    // The identity is written last: a directory without one holds nothing yet, whatever a crash has left in it.
+    // Write the identity last. A directory without one holds no data, so initialization can be repeated after a crash.
     sealed_file::replace(&**fs, &path, &temporary, &bytes)?;
     Ok((identity, journal))
 }
 
-/// Makes the names of the directory and of its ancestors durable. The last ancestor of a relative path is the empty
-/// one, which is the current directory.
+/// Makes the directory entries of `dir` and its ancestors durable. The last ancestor of a relative path is the empty
+/// path, which means the current directory.
 fn sync_ancestors(fs: &dyn FileSystem, dir: &Path) -> Result<(), Fatal> {
     for ancestor in dir.ancestors().skip(1) {
         let ancestor = if ancestor.as_os_str().is_empty() { Path::new(".") } else { ancestor };

@@ -1,4 +1,4 @@
-//! Names in a data directory.
+//! File and directory names within a data directory.
 
 pub(crate) const LOCK_NAME: &str = "LOCK";
 pub(crate) const LOGS_DIR: &str = "logs";

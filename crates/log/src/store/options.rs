@@ -1,19 +1,18 @@
-//! The limits of a data directory.
+//! Store configuration.
 
-/// Limits of a data directory, of all its logs together unless one says otherwise.
+/// Limits for a data directory. They apply to all of its logs combined unless noted otherwise.
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// Size of the spare files; logs that roll at this size use them.
+    /// The size of spare segment files. Only logs that roll at this size use them.
     pub segment_bytes: u64,
     pub pool_segments_max: usize,
-    /// For frames kept in memory, of all logs together. What is not flushed yet stays in memory beyond it.
+    /// The memory budget for cached frames. Unflushed frames stay in memory even if they exceed it.
     pub cache_bytes: u64,
-    /// `Log::when_room` waits while so much is on its way to disk.
+    /// The amount of queued and in-flight data at which `Log::when_room` starts to wait.
     pub queue_bytes_max: u64,
-    /// For the secondary index of segments that are still written, of all logs together. Segments that find no room are
-    /// looked through frame by frame until they are sealed.
+    /// The memory budget for the secondary indexes of unsealed segments. Lookups scan the segments that do not fit
+    /// until they are sealed.
     pub index_draft_bytes_max: u64,
-    /// Upper bound of written and synced bytes in the operating system's page cache, roughly; 0 leaves them to the
-    /// system.
+    /// The approximate limit for written and synced data in the page cache. 0 leaves eviction to the operating system.
     pub page_cache_bytes: u64,
 }

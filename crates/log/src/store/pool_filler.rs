@@ -1,4 +1,4 @@
-//! The worker that keeps the pool of spare segments filled while the logs leave the disk idle.
+//! The worker that refills the pool of spare segments while the disk is idle.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,18 +6,18 @@ use fanfare_environment::{Next, Worker};
 
 use crate::store::shared::StoreShared;
 
-/// Segments for which filling the pool leaves room on disk, beside the queued bytes: logs go on without the pool.
+/// The free space, in segments, that filling must leave in addition to the queue limit. Logs work without the pool.
 const RESERVED_SEGMENTS: u64 = 2;
 
 pub(super) struct PoolFiller {
     store: Arc<StoreShared>,
-    /// Time without a started segment before the pool is filled again.
+    /// How long after the last segment roll to wait before refilling.
     quiet: Duration,
-    /// Requests for spare files when the worker looked last.
+    /// The pool's request count at the last check.
     requests: u64,
-    /// When the worker saw the newest request; None before the first one, which the first filling does not wait for.
+    /// When the worker noticed the latest request. `None` before the first one, so that the initial fill does not wait.
     newest_request_at: Option<Duration>,
-    /// False once the pool could take no more files; segments that are started make it true again.
+    /// Whether to try filling. Cleared when no more files can be added, and set when a segment is started.
     is_due: bool,
 }
 
@@ -27,14 +27,14 @@ impl PoolFiller {
         Self { store, quiet, requests, newest_request_at: None, is_due: true }
     }
 
-    /// Fills the pool whole. Blocking.
+    /// Fills the pool completely. Blocking.
     pub(super) fn fill(store: &StoreShared) {
         while fill_one(store) {}
     }
 }
 
 impl Worker for PoolFiller {
-    /// Writes one spare file at most.
+    /// Writes at most one spare file.
     fn run_round(&mut self) -> Next {
         if self.store.pool.is_closed() {
             return Next::End;
@@ -55,13 +55,14 @@ impl Worker for PoolFiller {
     }
 }
 
-/// Writes one spare file; false if the pool takes no more. A failure harms nobody: the files are only spare.
+/// Writes one spare file and returns whether it was added. Errors are only logged, because spare files are optional.
 fn fill_one(store: &StoreShared) -> bool {
     let segments_bytes = store.options.segment_bytes.saturating_mul(RESERVED_SEGMENTS);
     let reserve = segments_bytes.saturating_add(store.options.queue_bytes_max);
-    let has_room = |bytes: u64| store.usable().is_ok() && store.free_bytes() >= bytes.saturating_add(reserve);
-    store.pool.fill_one(&*store.fs, &has_room).unwrap_or_else(|error| {
-        tracing::warn!(dir = %store.dir.display(), %error, "failed to write a spare segment; trying again after the next one is used");
+    let has_space =
+        |bytes: u64| store.usable().is_ok() && store.free_bytes() >= bytes.saturating_add(reserve);
+    store.pool.fill_one(&*store.fs, &has_space).unwrap_or_else(|error| {
+        tracing::warn!(dir = %store.dir.display(), %error, "failed to write a spare segment; will retry after the next segment roll");
         false
     })
 }

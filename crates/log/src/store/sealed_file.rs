@@ -1,5 +1,7 @@
-//! Small files that are replaced whole: magic, format, the content's own version, length, checksum, content.
-//! After a crash there is the old one or the new one, never a mixture and never neither.
+//! Small files that are replaced atomically, so that a crash leaves either the old or the new version intact.
+//!
+//! A file consists of a magic number, the container format version, the content version, the length, a checksum and the
+//! content.
 use std::path::{Path, PathBuf};
 
 use fanfare_codec::{Malformed, Reader, Writer};
@@ -14,7 +16,7 @@ const MAGIC: &[u8; 8] = b"FANFFILE";
 const FORMAT: u32 = 1;
 const HEADER_BYTES: usize = 28;
 
-/// The bytes of a file with this content, whose format is the caller's `version`.
+/// Encodes a file. `version` is the format version of `content`.
 pub(crate) fn encode(version: u32, content: &[u8]) -> Vec<u8> {
     let mut out = Writer::with_capacity(HEADER_BYTES + content.len());
     out.bytes(MAGIC).u32(FORMAT).u32(version).u64(content.len() as u64);
@@ -30,44 +32,44 @@ fn checksum(header: &[u8], content: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// The content and its version.
+/// Verifies a file and returns its version and content.
 pub(crate) fn decode(path: &Path, bytes: &[u8]) -> Result<(u32, Vec<u8>), OpenError> {
     let corrupt = |at: u64, what: &str| OpenError::corrupt(path, at, what);
     let (header, content) =
-        bytes.split_at_checked(HEADER_BYTES).ok_or_else(|| corrupt(0, "header cut short"))?;
-    let mut fields = Reader::new(header, "header of a sealed file");
+        bytes.split_at_checked(HEADER_BYTES).ok_or_else(|| corrupt(0, "header is incomplete"))?;
+    let mut fields = Reader::new(header, "file header");
     if fields.array() != Ok(*MAGIC) {
-        return Err(corrupt(0, "not a file of this store"));
+        return Err(corrupt(0, "not a Fanfare data file"));
     }
     let mut decode = || -> Result<(u32, u32, u64, u32), Malformed> {
         Ok((fields.u32()?, fields.u32()?, fields.u64()?, fields.u32()?))
     };
-    let (format, version, length, recorded) = decode().map_err(|_| corrupt(0, "header cut short"))?;
+    let (format, version, length, recorded) = decode().map_err(|_| corrupt(0, "header is incomplete"))?;
     if format > FORMAT {
         return Err(OpenError::Newer { path: path.display().to_string(), version: format });
     }
     if length != content.len() as u64 {
-        return Err(corrupt(16, "length differs"));
+        return Err(corrupt(16, "length mismatch"));
     }
     if recorded != checksum(&header[..HEADER_BYTES - 4], content) {
-        return Err(corrupt(24, "checksum differs"));
+        return Err(corrupt(24, "checksum mismatch"));
     }
     Ok((version, content.to_vec()))
 }
 
-/// Replaces `path` atomically; the result is durable. `temporary` lies in the same directory.
+/// Atomically and durably replaces `path`. `temporary` must be in the same directory.
 pub(crate) fn replace(fs: &dyn FileSystem, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<(), Fatal> {
     let dir = path.parent().unwrap_or_else(|| Path::new("/"));
     let file = fs.create(temporary).map_err(|error| Fatal::new("create", temporary, &error))?;
     file.write_all_at(bytes, 0).map_err(|error| Fatal::new("write", temporary, &error))?;
-    // The content is durable before the name leads to it; a crash in between leaves the old file.
+    // Sync the contents before renaming. A crash in between leaves the old file.
     file.sync().map_err(|error| Fatal::new("sync", temporary, &error))?;
     fs.rename(temporary, path).map_err(|error| Fatal::new("rename", path, &error))?;
-    // A caller may purge or answer on the strength of the new content, which a lost rename would take back.
+    // Make the rename durable, because the caller may purge the log or acknowledge a request based on the new contents.
     fs.sync_dir(dir).map_err(|error| Fatal::new("sync directory", dir, &error))
 }
 
-/// The bytes of a file; None if there is no such file.
+/// Reads a whole file, or returns `None` if it does not exist.
 pub(crate) fn read(fs: &dyn FileSystem, path: &Path) -> Result<Option<Vec<u8>>, Fatal> {
     let file = match fs.open(path) {
         Ok(file) => file,
@@ -81,7 +83,7 @@ pub(crate) fn read(fs: &dyn FileSystem, path: &Path) -> Result<Option<Vec<u8>>, 
     Ok(Some(bytes))
 }
 
-/// The content and its version; None if there is no such file.
+/// Returns a file's version and content, or `None` if it does not exist.
 pub(crate) fn load(fs: &dyn FileSystem, path: &Path) -> Result<Option<(u32, Vec<u8>)>, OpenError> {
     read(fs, path)?.map(|bytes| decode(path, &bytes)).transpose()
 }

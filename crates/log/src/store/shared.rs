@@ -31,14 +31,14 @@ pub(crate) struct StoreShared {
     pub(crate) journal: Mutex<Journal>,
     pub(crate) background: BackgroundQueue,
     pub(crate) index_builder: Arc<secondary_index::Builder>,
-    /// Bytes in the tail caches of all logs.
+    /// The total size of all logs' tail caches.
     pub(crate) cached_bytes: AtomicU64,
-    /// None once released. Released with the last user of this otherwise.
+    /// `None` after shutdown has released the lock. Otherwise it is released on drop.
     pub(super) lock: Mutex<Option<DirectoryLock>>,
 }
 
 impl StoreShared {
-    /// Never zero, so that it never seals a page of zeros.
+    /// Returns a random nonce. It is never zero, so a zeroed page never matches it.
     pub(crate) fn nonce(&self) -> u64 {
         self.environment.random().next_u64() | 1
     }
@@ -47,8 +47,7 @@ impl StoreShared {
         self.environment.clock().monotonic()
     }
 
-    /// # Errors
-    /// If the disk failed, or the store is closed.
+    /// Fails if the disk has failed or the store is closed.
     pub(crate) fn usable(&self) -> Result<(), Fatal> {
         match self.fatal.get() {
             Some(fatal) => Err(fatal),
@@ -57,10 +56,10 @@ impl StoreShared {
         }
     }
 
-    /// Free bytes of the file system that holds the directory; 0 if the file system does not say.
+    /// Returns the free space on the data directory's file system, or 0 if it cannot be determined.
     pub(crate) fn free_bytes(&self) -> u64 {
         self.fs.free_bytes(&self.dir).unwrap_or_else(|error| {
-            tracing::warn!(dir = %self.dir.display(), %error, "failed to read the free space; counting it as 0");
+            tracing::warn!(dir = %self.dir.display(), %error, "failed to determine free disk space; assuming 0");
             0
         })
     }

@@ -1,4 +1,5 @@
-//! Every crash state: each prefix of the operations on the file system, with the un-synced ones kept, lost or torn.
+//! Exhaustive crash tests. Each prefix of the file system operations is recovered with its unsynced changes kept, lost
+//! or torn.
 use std::{path::Path, sync::Arc};
 
 use fanfare_environment::Environment;
@@ -12,7 +13,7 @@ use crate::{
     support::{LOG, REPLICA, append, frame, open, options, read_all, roll, wait},
 };
 
-/// A step with the number of file operations when it began and when it was called durable.
+/// A completed step, with the file operation counts at which it started and was reported durable.
 struct Done {
     began: usize,
     durable: usize,
@@ -31,14 +32,15 @@ fn run(fs: &MemoryFileSystem, (store, log): (Store, Log), steps: &[Step]) -> Vec
     done
 }
 
-/// States that a log may be in after a crash when `operations` had been done.
+/// Returns the valid log states after a crash that follows `operations` file operations.
 fn allowed(done: &[Done], operations: usize) -> Vec<&Model> {
     let durable = done.iter().rfind(|step| step.durable <= operations).and_then(|step| step.outcomes.last());
-    let under_way = done.iter().filter(|step| step.began <= operations && step.durable > operations);
-    durable.into_iter().chain(under_way.flat_map(|step| &step.outcomes)).collect()
+    let in_flight = done.iter().filter(|step| step.began <= operations && step.durable > operations);
+    durable.into_iter().chain(in_flight.flat_map(|step| &step.outcomes)).collect()
 }
 
-/// All kept, all lost, each one alone lost, each one alone kept, the newest writes torn, and some mixtures.
+/// Returns the crash variants: all changes kept, all lost, each change individually lost, kept or torn, and some
+/// pseudorandom combinations.
 pub(crate) fn variants(unsynced: usize) -> Vec<Box<dyn Fn(usize) -> Keep>> {
     let mut variants: Vec<Box<dyn Fn(usize) -> Keep>> =
         vec![Box::new(|_| Keep::All), Box::new(|_| Keep::Nothing)];
@@ -72,30 +74,30 @@ fn crash(fs: &MemoryFileSystem, keep: &dyn Fn(usize) -> Keep) -> (MemoryFileSyst
     (crashed, unsynced)
 }
 
-/// Opens after a crash, checks, appends, loses power again, and checks again. Before the log was first created
-/// only opening is asked for.
-fn check(fs: &MemoryFileSystem, allowed: &[&Model], story: &str) {
-    let (store, log) = open(fs).unwrap_or_else(|error| panic!("{story}: {error}"));
+/// Recovers and checks the log, appends to it, simulates another power loss, and checks it again. If the crash preceded
+/// the log's creation, only checks that it opens.
+fn check(fs: &MemoryFileSystem, allowed: &[&Model], context: &str) {
+    let (store, log) = open(fs).unwrap_or_else(|error| panic!("{context}: {error}"));
     if allowed.is_empty() {
         return;
     }
     let term = allowed.iter().map(|model| model.term()).collect::<Vec<_>>();
     let found = term.iter().map(|term| Model::of(&log, *term)).find(|found| allowed.contains(&found));
     let Some(mut model) = found else {
-        panic!("{story}: found {:?}\nallowed {allowed:?}", Model::of(&log, 0));
+        panic!("{context}: found {:?}\nallowed {allowed:?}", Model::of(&log, 0));
     };
     let synced = log.bounds().synced_index;
     assert_eq!(
         synced,
         log.bounds().last.map_or(0, |last| last.index),
-        "{story}: all that was recovered is durable"
+        "{context}: all recovered frames are durable"
     );
     model.run(&Step::Append { frames: 2, payload_bytes: 300 }, &log);
-    assert_eq!(Model::of(&log, model.term()), model, "{story}");
+    assert_eq!(Model::of(&log, model.term()), model, "{context}");
     drop((store, log));
     let (again, _) = crash(fs, &|_| Keep::Nothing);
-    let (_store, log) = open(&again).unwrap_or_else(|error| panic!("{story}, again: {error}"));
-    assert_eq!(Model::of(&log, model.term()), model, "{story}, again");
+    let (_store, log) = open(&again).unwrap_or_else(|error| panic!("{context}, again: {error}"));
+    assert_eq!(Model::of(&log, model.term()), model, "{context}, again");
 }
 
 fn every_crash_state_opens(steps: &[Step], fill_pool: bool) {
@@ -111,8 +113,8 @@ fn every_crash_state_opens(steps: &[Step], fill_pool: bool) {
         let (_, unsynced) = crash(&at, &|_| Keep::All);
         for (number, keep) in variants(unsynced.len()).iter().enumerate() {
             let (crashed, _) = crash(&at, keep);
-            let story = format!("after {operations} operations, variant {number} of {unsynced:?}");
-            check(&crashed, &allowed(&done, operations), &story);
+            let context = format!("after {operations} operations, variant {number} of {unsynced:?}");
+            check(&crashed, &allowed(&done, operations), &context);
             states += 1;
         }
     }
@@ -123,7 +125,7 @@ const SMALL: Step = Step::Append { frames: 2, payload_bytes: 200 };
 const LARGE: Step = Step::Append { frames: 5, payload_bytes: 700 };
 
 #[test]
-fn every_crash_state_between_two_pieces_of_a_write_opens() {
+fn recovers_from_every_crash_during_a_partial_write() {
     let fs = MemoryFileSystem::default();
     fs.shorten_transfers(600);
     let opened = open(&fs).expect("open");
@@ -133,8 +135,8 @@ fn every_crash_state_between_two_pieces_of_a_write_opens() {
         let at = fs.after(operations);
         for keep in [Keep::All, Keep::Nothing, Keep::Sectors(0b1), Keep::Sectors(!0b10)] {
             let (crashed, _) = crash(&at, &|_| keep);
-            let story = format!("after {operations} operations, {keep:?}");
-            check(&crashed, &allowed(&done, operations), &story);
+            let context = format!("after {operations} operations, {keep:?}");
+            check(&crashed, &allowed(&done, operations), &context);
         }
     }
 }
@@ -160,17 +162,17 @@ fn a_new_data_directory_is_durable_with_its_parents() {
 }
 
 #[test]
-fn every_crash_state_of_append_and_vote_opens() {
+fn recovers_from_every_crash_during_appends_and_votes() {
     every_crash_state_opens(&[SMALL, Step::Vote(1), SMALL, Step::Vote(2), SMALL, SMALL], false);
 }
 
 #[test]
-fn every_crash_state_of_a_roll_opens() {
+fn recovers_from_every_crash_during_a_roll() {
     every_crash_state_opens(&[SMALL, LARGE, SMALL], false);
 }
 
 #[test]
-fn every_crash_state_of_a_truncation_opens() {
+fn recovers_from_every_crash_during_truncation() {
     let within = Step::Truncate { dropped: 1 };
     let across = Step::Truncate { dropped: 6 };
     let all = Step::Truncate { dropped: 100 };
@@ -178,20 +180,20 @@ fn every_crash_state_of_a_truncation_opens() {
 }
 
 #[test]
-fn every_crash_state_of_a_purge_and_of_recycling_opens() {
+fn recovers_from_every_crash_during_purge_and_recycling() {
     let steps = [LARGE, LARGE, Step::Purge { kept: 3 }, LARGE, Step::Restart { skipped: 10 }, LARGE, SMALL];
     every_crash_state_opens(&steps, false);
 }
 
 #[test]
-fn every_crash_state_with_spare_files_opens() {
+fn recovers_from_every_crash_with_spare_files() {
     every_crash_state_opens(
         &[LARGE, LARGE, Step::Purge { kept: 1 }, LARGE, Step::Truncate { dropped: 2 }, SMALL],
         true,
     );
 }
 
-/// What a killed process left in the page cache only is durable once a restart has counted it.
+/// Frames that a killed process left only in the page cache must be durable once they have been recovered.
 #[test]
 fn frames_recovered_after_a_kill_survive_a_power_loss() {
     let fs = MemoryFileSystem::default();
@@ -218,7 +220,7 @@ fn same_frames(indexes: std::ops::Range<u64>) -> Vec<NewFrame> {
 }
 
 #[test]
-fn truncated_frames_do_not_return_when_a_recycled_file_gets_the_same_start() {
+fn truncated_frames_do_not_reappear_in_a_recycled_file() {
     let fs = MemoryFileSystem::default();
     let (_store, log) = open(&fs).expect("open");
     append(&log, same_frames(1..7)).expect("append");
@@ -229,7 +231,7 @@ fn truncated_frames_do_not_return_when_a_recycled_file_gets_the_same_start() {
 }
 
 #[test]
-fn a_torn_frame_does_not_return_when_the_one_before_it_is_written_again() {
+fn torn_frames_do_not_reappear_when_their_predecessor_is_rewritten() {
     let fs = MemoryFileSystem::default();
     let (_store, log) = open(&fs).expect("open");
     append(&log, same_frames(1..2)).expect("append");

@@ -1,4 +1,5 @@
-//! Damaged bytes: detected or, above what was ever recorded as synced, a torn tail. Never wrong data.
+//! Corruption tests. Corruption must be reported, or treated as a torn tail if it is above the sync mark. Reads must
+//! never return incorrect data.
 use std::{
     path::{Path, PathBuf},
     sync::{Arc, mpsc},
@@ -28,7 +29,7 @@ fn newest_segment(fs: &MemoryFileSystem) -> PathBuf {
     segments.next_back().expect("a log with frames has a segment")
 }
 
-/// Three segments, stopped as asked; the frames that it holds.
+/// Writes three segments and shuts down cleanly or uncleanly. Returns the file system and the frames.
 fn written(clean: bool) -> (MemoryFileSystem, Vec<Frame>) {
     let fs = MemoryFileSystem::default();
     let (store, log) = open(&fs).expect("open");
@@ -48,20 +49,20 @@ enum Found {
     Corrupt,
 }
 
-/// Opens `fs` and compares with what was appended: anything but a prefix of it is a failure.
-fn look(fs: &MemoryFileSystem, frames: &[Frame], story: &str) -> Found {
+/// Opens the log and compares it with the appended `frames`. Panics if it opens with anything but a prefix of them.
+fn open_and_compare(fs: &MemoryFileSystem, frames: &[Frame], context: &str) -> Found {
     match open(fs) {
         Ok((_store, log)) => {
             let found = read_all(&log);
-            assert!(frames.starts_with(&found), "{story}: wrong frames were read");
+            assert!(frames.starts_with(&found), "{context}: wrong frames were read");
             if found.len() == frames.len() { Found::All } else { Found::Prefix }
         }
         Err(OpenError::Corrupt { path, what, .. }) => {
-            assert!(path.starts_with("/data/") && !what.is_empty(), "{story}: {path}: {what}");
+            assert!(path.starts_with("/data/") && !what.is_empty(), "{context}: {path}: {what}");
             Found::Corrupt
         }
         Err(OpenError::Newer { .. }) => Found::Corrupt,
-        Err(error) => panic!("{story}: {error}"),
+        Err(error) => panic!("{context}: {error}"),
     }
 }
 
@@ -77,23 +78,29 @@ fn damage_each_byte(fs: &MemoryFileSystem, path: &Path, mut check: impl FnMut(&M
 }
 
 #[test]
-fn damage_of_synced_frames_is_corruption_and_loses_nothing_silently() {
+fn corruption_of_synced_frames_is_always_reported() {
     for clean in [true, false] {
         let (fs, frames) = written(clean);
-        damage_each_byte(&fs, &newest_segment(&fs), |damaged, _, story| {
-            assert!(matches!(look(damaged, &frames, story), Found::Corrupt), "{story}: not reported");
+        damage_each_byte(&fs, &newest_segment(&fs), |damaged, _, context| {
+            assert!(
+                matches!(open_and_compare(damaged, &frames, context), Found::Corrupt),
+                "{context}: not reported"
+            );
         });
     }
 }
 
-/// A power loss right after some more frames: the record of their sync was not durable yet. All frames that the log
-/// holds then, the frames before among them.
+/// Appends three more frames and simulates a power loss before their sync mark is durable. Returns the crashed file
+/// system and all frames in the log.
 fn with_unrecorded_frames(fs: &MemoryFileSystem, frames: &[Frame]) -> (MemoryFileSystem, Vec<Frame>) {
     let (store, log) = open(fs).expect("open");
     let (sender, operations) = mpsc::sync_channel(1);
     let counted = fs.clone();
     let more = (24..27).map(|index| frame(index, 2, 80)).collect();
-    log.append(more, Box::new(move |_| sender.send(counted.operations()).expect("the test waits")));
+    log.append(
+        more,
+        Box::new(move |_| sender.send(counted.operations()).expect("the test is still waiting")),
+    );
     let operations = operations.recv().expect("append");
     let crashed = fs.after(operations).crashed(|_| Keep::Nothing);
     drop((store, log));
@@ -104,13 +111,13 @@ fn with_unrecorded_frames(fs: &MemoryFileSystem, frames: &[Frame]) -> (MemoryFil
 }
 
 #[test]
-fn damage_above_the_synced_end_is_a_torn_tail() {
+fn corruption_above_the_sync_mark_is_a_torn_tail() {
     let (fs, frames) = written(false);
     let (crashed, longer) = with_unrecorded_frames(&fs, &frames);
     let mut torn = 0;
-    damage_each_byte(&crashed, &newest_segment(&crashed), |damaged, _, story| {
-        match look(damaged, &longer, story) {
-            Found::All => panic!("{story}: the damage was not seen"),
+    damage_each_byte(&crashed, &newest_segment(&crashed), |damaged, _, context| {
+        match open_and_compare(damaged, &longer, context) {
+            Found::All => panic!("{context}: the corruption was not detected"),
             Found::Prefix => torn += 1,
             Found::Corrupt => {}
         }
@@ -118,16 +125,16 @@ fn damage_above_the_synced_end_is_a_torn_tail() {
     assert!(torn > 300, "only {torn} torn tails");
 }
 
-/// The part of a nonce that a header carries, by which a torn frame is known.
+/// The length of the nonce tag in a header, which identifies a torn frame.
 const NONCE_TAG_BYTES: usize = 4;
 
 #[test]
-fn a_torn_tail_is_told_from_a_whole_end() {
+fn torn_tail_is_distinguished_from_an_intact_end() {
     let (fs, frames) = written(false);
     let (crashed, longer) = with_unrecorded_frames(&fs, &frames);
     let was_torn =
         |fs: &MemoryFileSystem| open(fs).map(|(_store, log)| log.was_tail_torn().expect("readable"));
-    assert!(!was_torn(&copy(&crashed)).expect("whole"), "nothing was cut");
+    assert!(!was_torn(&copy(&crashed)).expect("whole"), "the log is intact");
     let path = newest_segment(&crashed);
     let (mut known, mut unknown) = (0, 0);
     for at in 0..length(&crashed, &path) {
@@ -137,10 +144,10 @@ fn a_torn_tail_is_told_from_a_whole_end() {
         assert!(read_all(&log).len() < longer.len(), "byte {at}");
         if log.was_tail_torn().expect("readable") { known += 1 } else { unknown += 1 }
     }
-    // A flip in the tag of the very last frame leaves nothing that names the frame. A flip in that of the epoch mark
-    // leaves frames of a nonce that nothing names.
-    assert!(known > 300 && unknown <= 2 * NONCE_TAG_BYTES, "{known} torn tails are known, {unknown} are not");
-    // A torn tail is reported again until the log goes on behind the end.
+    // A flip in the last frame's tag makes that frame unrecognizable. A flip in the epoch mark's tag leaves frames with
+    // an unknown nonce.
+    assert!(known > 300 && unknown <= 2 * NONCE_TAG_BYTES, "{known} torn tails detected, {unknown} missed");
+    // A torn tail is reported at every startup until the log is appended to.
     let damaged = copy(&crashed);
     damaged.flip(&path, length(&crashed, &path) - 1, 1);
     assert!(was_torn(&damaged).expect("open") && was_torn(&copy(&damaged)).expect("open"));
@@ -148,36 +155,36 @@ fn a_torn_tail_is_told_from_a_whole_end() {
     append_range(&log, 26..27, 3, 80);
     let again = damaged.crashed(|_| Keep::All);
     drop((store, log));
-    assert!(!was_torn(&again).expect("open"), "the log goes on with another nonce");
+    assert!(!was_torn(&again).expect("open"), "the log continues with a new nonce");
 }
 
 #[test]
-fn a_start_reads_a_torn_tail_only_when_asked_and_before_it_is_written_over() {
+fn torn_tail_is_read_only_on_demand_and_before_the_first_append() {
     let (fs, frames) = written(false);
     let (crashed, _) = with_unrecorded_frames(&fs, &frames);
     let path = newest_segment(&crashed);
     let end = length(&crashed, &path);
     crashed.flip(&path, end - 1, 1);
-    // More than the scan for the end reads ahead, and less than a torn tail is looked for in.
+    // Extend the file beyond recovery's read-ahead, but stay within the torn tail search range.
     let file = FileSystem::open(&crashed, &path).expect("open the file");
     file.write_all_at(&[0], end + (900 << 10)).expect("extend the file");
     let readable = [copy(&crashed), copy(&crashed)];
     crashed.fail_reads(&path, end + (600 << 10)..end + (700 << 10));
-    let (_store, log) = open(&crashed).expect("a start does not read there");
+    let (_store, log) = open(&crashed).expect("recovery does not read that range");
     assert!(matches!(log.was_tail_torn(), Err(ReadError::Io { .. })));
 
     let [asked, not_asked] = readable;
     let (_store, log) = open(&asked).expect("open");
     assert!(log.was_tail_torn().expect("readable"));
     append_range(&log, 26..27, 3, 80);
-    assert!(log.was_tail_torn().expect("readable"), "the answer is kept");
+    assert!(log.was_tail_torn().expect("readable"), "the result is cached");
     let (_store, log) = open(&not_asked).expect("open");
     append_range(&log, 26..27, 3, 80);
-    assert!(!log.was_tail_torn().expect("readable"), "nobody asked in time");
+    assert!(!log.was_tail_torn().expect("readable"), "the first check came after an append");
 }
 
 #[test]
-fn frames_that_were_truncated_are_no_torn_tail() {
+fn truncated_frames_are_not_a_torn_tail() {
     for clean in [true, false] {
         let fs = MemoryFileSystem::default();
         let (store, log) = open(&fs).expect("open");
@@ -193,7 +200,7 @@ fn frames_that_were_truncated_are_no_torn_tail() {
 }
 
 #[test]
-fn damage_of_an_older_segment_is_corruption_at_once_or_when_it_is_read() {
+fn corruption_in_a_sealed_segment_is_reported_on_open_or_read() {
     let (fs, frames) = written(true);
     let oldest = fs.paths().into_iter().find(|path| path.extension().is_some_and(|kind| kind == "seg"));
     let oldest = oldest.expect("a segment");
@@ -220,16 +227,19 @@ fn a_damaged_or_missing_index_is_rebuilt() {
     let index = fs.paths().into_iter().find(|path| path.extension().is_some_and(|kind| kind == "idx"));
     let index = index.expect("a sealed segment has an index");
     let whole = fs.content(&index).expect("index");
-    damage_each_byte(&fs, &index, |damaged, _, story| {
-        assert!(matches!(look(damaged, &frames, story), Found::All), "{story}: frames are missing");
-        assert_eq!(damaged.content(&index).expect("index"), whole, "{story}: not rebuilt");
+    damage_each_byte(&fs, &index, |damaged, _, context| {
+        assert!(
+            matches!(open_and_compare(damaged, &frames, context), Found::All),
+            "{context}: frames are missing"
+        );
+        assert_eq!(damaged.content(&index).expect("index"), whole, "{context}: not rebuilt");
     });
 }
 
 #[test]
-fn damage_of_the_journal_never_loses_a_durable_vote_silently() {
+fn journal_corruption_never_silently_loses_a_vote() {
     let (fs, frames) = written(true);
-    // A start compacts the journal; what it holds was synced before it got its name.
+    // Startup compacts the journal and syncs the new file before renaming it.
     drop(open(&fs).expect("open"));
     let journal = Path::new("/data/journal");
     let end = fs.content(journal).expect("journal").iter().rposition(|byte| *byte != 0).expect("records");
@@ -246,7 +256,7 @@ fn damage_of_the_journal_never_loses_a_durable_vote_silently() {
     }
 }
 
-/// Waits until the journal proves that all of it was synced; the durable files then.
+/// Waits until the journal has a durable confirmation, then returns the file system as a power loss would leave it.
 fn settled(fs: &MemoryFileSystem, journal: &Path) -> MemoryFileSystem {
     let acknowledged = used(fs, journal);
     let deadline = Instant::now() + DEADLINE;
@@ -260,13 +270,13 @@ fn settled(fs: &MemoryFileSystem, journal: &Path) -> MemoryFileSystem {
     }
 }
 
-/// Bytes of the journal up to its last record.
+/// Returns the journal's length up to the end of its last record.
 fn used(fs: &MemoryFileSystem, journal: &Path) -> usize {
     fs.content(journal).expect("journal").iter().rposition(|byte| *byte != 0).expect("records")
 }
 
 #[test]
-fn a_flip_in_the_newest_vote_is_reported_after_a_quiet_moment_and_a_power_loss() {
+fn corruption_of_the_latest_vote_is_reported_after_confirmation() {
     let fs = MemoryFileSystem::default();
     let journal = Path::new("/data/journal");
     let (store, log) = open(&fs).expect("open");
@@ -302,7 +312,7 @@ fn a_damaged_vote_in_the_middle_of_the_journal_is_corruption() {
     let journal = Path::new("/data/journal");
     let content = fs.content(journal).expect("journal");
     let first = content.iter().zip(&start).position(|(new, old)| new != old).expect("votes were written");
-    // Within the first vote's record, which later records say was synced.
+    // Corrupt the first vote's record, which later records confirm as synced.
     for at in first..first + 60 {
         let damaged = copy(&fs);
         damaged.flip(journal, at as u64, 0x80);
@@ -324,7 +334,7 @@ fn a_missing_segment_is_corruption() {
 }
 
 #[test]
-fn a_corrupt_log_says_where_and_which_offsets_and_leaves_the_others_open() {
+fn corrupt_log_reports_location_and_offsets_and_does_not_affect_other_logs() {
     let (fs, frames) = written(true);
     let path = newest_segment(&fs);
     fs.flip(&path, 700, 1);
@@ -338,13 +348,13 @@ fn a_corrupt_log_says_where_and_which_offsets_and_leaves_the_others_open() {
     assert_eq!(Path::new(&named), path);
     assert!(at <= 700 && first_offset < end_offset);
     assert_eq!(end_offset, last.base_offset + u64::from(last.count));
-    assert_eq!(fs.content(&path).expect("segment"), before, "nothing was cut");
+    assert_eq!(fs.content(&path).expect("segment"), before, "the file was not modified");
     let other = store.open_log("events-1", 8, crate::support::roll()).expect("another log opens");
     append_range(&other, 1..3, 1, 10);
 }
 
 #[test]
-fn synced_frames_of_a_killed_process_are_protected_after_ten_milliseconds() {
+fn sync_mark_survives_a_process_kill_after_ten_milliseconds() {
     let (fs, clock) = (MemoryFileSystem::default(), Arc::new(ManualClock::default()));
     let environment = Environment::system().with_clock(clock.clone());
     let store = open_in(&environment, &fs, options()).expect("open");
@@ -358,29 +368,33 @@ fn synced_frames_of_a_killed_process_are_protected_after_ten_milliseconds() {
     let found_after = |kept: Keep| {
         let crashed = fs.crashed(|_| kept);
         crashed.flip(&newest_segment(&crashed), newest_byte(), 1);
-        look(&crashed, &frames, "the last frame is flipped")
+        open_and_compare(&crashed, &frames, "the last frame is flipped")
     };
-    assert!(matches!(found_after(Keep::All), Found::Prefix), "no time has passed: nothing is recorded");
+    assert!(matches!(found_after(Keep::All), Found::Prefix), "the sync mark is not written yet");
 
     clock.advance_ms(10);
     let deadline = Instant::now() + DEADLINE;
     while !matches!(found_after(Keep::All), Found::Corrupt) {
-        assert!(Instant::now() < deadline, "the synced end is not written");
+        assert!(Instant::now() < deadline, "timed out waiting for the sync mark");
         std::thread::yield_now();
     }
-    assert!(matches!(found_after(Keep::Nothing), Found::Prefix), "the end is written, not synced");
+    assert!(matches!(found_after(Keep::Nothing), Found::Prefix), "the sync mark is written but not synced");
     drop((store, log));
 }
 
-/// Waits until the log can be retired for the good of `replica`.
+/// Releases the log unless it belongs to `replica`, and waits for the release to finish.
 fn release(store: &Store, replica: u64) {
     let (released, is_released) = mpsc::sync_channel(1);
-    store.release_other_log(LOG, replica, Box::new(move || released.send(()).expect("the test waits")));
-    is_released.recv_timeout(DEADLINE).expect("nobody keeps the log");
+    store.release_other_log(
+        LOG,
+        replica,
+        Box::new(move || released.send(()).expect("the test is still waiting")),
+    );
+    is_released.recv_timeout(DEADLINE).expect("the log is released");
 }
 
 #[test]
-fn damaged_log_makes_way_for_that_of_another_replica_while_the_store_is_open() {
+fn corrupt_log_can_be_replaced_while_the_store_is_open() {
     let fs = MemoryFileSystem::default();
     let (store, damaged) = open(&fs).expect("open");
     damaged.start_index(crate::secondary_index::KEYS).expect("the indexer starts");
@@ -395,8 +409,8 @@ fn damaged_log_makes_way_for_that_of_another_replica_while_the_store_is_open() {
     append_range(&damaged, 24..25, 1, 150);
     store.retire_log(LOG).expect_err("the log is in use");
     release(&store, REPLICA + 1);
-    store.retire_log(LOG).expect("nobody uses the log");
-    append(&damaged, vec![frame(25, 1, 10)]).expect_err("its files are put away");
+    store.retire_log(LOG).expect("the log is no longer in use");
+    append(&damaged, vec![frame(25, 1, 10)]).expect_err("the log is retired");
     assert_eq!(damaged.read(20, 25, u64::MAX).expect("intact frames").len(), 5, "readers keep their files");
 
     let other = store.open_log(LOG, REPLICA + 1, roll()).expect("the name is free");

@@ -1,4 +1,4 @@
-//! A process without file descriptors is no failed disk: the log has a reserve.
+//! Tests that the log keeps working from its reserve when the process runs out of file descriptors.
 use std::{env, fs, process::Command, sync::Arc};
 
 use fanfare_environment::Environment;
@@ -13,10 +13,10 @@ fn log_rolls_and_saves_files_when_all_descriptors_are_taken() {
     if env::var_os(CHILD).is_some() {
         return without_descriptors();
     }
-    let program = env::current_exe().expect("this test");
+    let binary = env::current_exe().expect("this test");
     let child = Command::new("sh")
         .args(["-c", "ulimit -n 100 && exec \"$0\" \"$@\""])
-        .arg(program)
+        .arg(binary)
         .args([
             "--exact",
             "descriptors::log_rolls_and_saves_files_when_all_descriptors_are_taken",
@@ -28,7 +28,7 @@ fn log_rolls_and_saves_files_when_all_descriptors_are_taken() {
     assert!(child.status.success(), "{}", String::from_utf8_lossy(&child.stderr));
 }
 
-/// Runs in a process of its own that may open 100 files.
+/// Runs in a child process that is limited to 100 open files.
 fn without_descriptors() {
     let temporary = tempfile::tempdir().expect("temporary directory");
     let fatal = Box::new(|fatal: &fanfare_log::Fatal| {
@@ -48,7 +48,7 @@ fn without_descriptors() {
         }
     };
     assert_eq!(exhausted.raw_os_error(), Some(rustix::io::Errno::MFILE.raw_os_error()));
-    // A dozen segments of 2 KiB: more than were made ahead.
+    // Write a dozen 2 KiB segments, which is more than were preallocated.
     append_range(&log, 10..100, 1, 150);
     store.save_file("checkpoint", 3, b"state").expect("save");
     assert_eq!(read_all(&log).len(), 99);

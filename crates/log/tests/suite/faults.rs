@@ -1,4 +1,4 @@
-//! A disk that fails: the first failure is final, is told once, and nothing is acknowledged after it.
+//! Disk failure tests. The first failure is permanent and is reported once, and nothing is acknowledged after it.
 use std::{
     path::{Path, PathBuf},
     sync::{
@@ -15,28 +15,29 @@ use fanfare_log::{
 use crate::{
     model::{Model, Step},
     support::{
-        DIR, LOG, REPLICA, append, append_range, frame, open, open_store, options, read_all, roll, timeless,
-        wait,
+        DIR, LOG, REPLICA, append, append_range, frame, frozen_clock, open, open_store, options, read_all,
+        roll, wait,
     },
 };
 
 fn open_counting(fs: &MemoryFileSystem) -> (Store, Log, Arc<AtomicU32>) {
-    let told = Arc::new(AtomicU32::new(0));
-    let count = Arc::clone(&told);
+    let fatal_calls = Arc::new(AtomicU32::new(0));
+    let count = Arc::clone(&fatal_calls);
     let on_fatal = move |_: &_| {
         count.fetch_add(1, Ordering::SeqCst);
     };
-    // No sync of the journal comes between those of the test, however slow the machine is.
-    let store = Store::open(&timeless(), Arc::new(fs.clone()), Path::new(DIR), options(), Box::new(on_fatal))
-        .expect("open");
+    // Freeze the clock so that no timed journal sync runs between the test's syncs, even on a slow machine.
+    let store =
+        Store::open(&frozen_clock(), Arc::new(fs.clone()), Path::new(DIR), options(), Box::new(on_fatal))
+            .expect("open");
     let log = store.open_log(LOG, REPLICA, roll()).expect("open log");
-    (store, log, told)
+    (store, log, fatal_calls)
 }
 
 #[test]
 fn a_failed_sync_is_final_and_never_retried() {
     let fs = MemoryFileSystem::default();
-    let (store, log, told) = open_counting(&fs);
+    let (store, log, fatal_calls) = open_counting(&fs);
     append_range(&log, 1..4, 1, 50);
     assert!(log.store_failure().is_none());
     fs.fail_sync(0, Failure::Io);
@@ -50,7 +51,7 @@ fn a_failed_sync_is_final_and_never_retried() {
     store.save_file("checkpoint", 1, b"state").expect_err("final");
     store.close();
     assert_eq!(fs.syncs(), syncs, "nothing is synced after the failure");
-    assert_eq!(told.load(Ordering::SeqCst), 1);
+    assert_eq!(fatal_calls.load(Ordering::SeqCst), 1);
     drop((store, log));
     let (_store, log) = open(&fs.crashed(|_| Keep::Nothing)).expect("reopen");
     assert_eq!(read_all(&log).len(), 3);
@@ -58,23 +59,23 @@ fn a_failed_sync_is_final_and_never_retried() {
 }
 
 #[test]
-fn every_failing_write_or_sync_fails_what_waits_and_keeps_what_was_acknowledged() {
+fn write_or_sync_failure_fails_pending_appends_and_keeps_acknowledged_ones() {
     for failure in [Failure::Io, Failure::DiskFull] {
         for passing in 0..60 {
             for fail in [MemoryFileSystem::fail_write, MemoryFileSystem::fail_sync] {
                 let fs = MemoryFileSystem::default();
-                let (store, log, told) = open_counting(&fs);
+                let (store, log, fatal_calls) = open_counting(&fs);
                 fail(&fs, passing, failure);
                 let results: Vec<_> = (1..20).map(|index| append(&log, vec![frame(index, 1, 300)])).collect();
                 let acknowledged = results.iter().take_while(|result| result.is_ok()).count();
                 assert!(
                     results[acknowledged..].iter().all(Result::is_err),
-                    "an append after the failure passed"
+                    "an append succeeded after the failure"
                 );
                 for fatal in results.iter().filter_map(|result| result.as_ref().err()) {
                     assert_eq!(fatal.disk_full, failure == Failure::DiskFull, "{fatal}");
                 }
-                assert_eq!(told.load(Ordering::SeqCst), u32::from(acknowledged < results.len()));
+                assert_eq!(fatal_calls.load(Ordering::SeqCst), u32::from(acknowledged < results.len()));
                 drop((store, log));
                 let (_store, log) = open(&fs.crashed(|_| Keep::Nothing)).expect("reopen");
                 assert!(read_all(&log).len() >= acknowledged, "an acknowledged frame is lost");
@@ -84,7 +85,7 @@ fn every_failing_write_or_sync_fails_what_waits_and_keeps_what_was_acknowledged(
 }
 
 #[test]
-fn a_full_disk_is_named_and_the_log_goes_on_after_a_restart_with_space() {
+fn full_disk_is_reported_and_the_log_recovers_after_a_restart() {
     let fs = MemoryFileSystem::default();
     let (store, log) = open(&fs).expect("open");
     append_range(&log, 1..4, 1, 50);
@@ -100,11 +101,11 @@ fn a_full_disk_is_named_and_the_log_goes_on_after_a_restart_with_space() {
 #[test]
 fn failing_to_fill_the_pool_leaves_logs_usable() {
     let fs = MemoryFileSystem::default();
-    let (store, log, told) = open_counting(&fs);
+    let (store, log, fatal_calls) = open_counting(&fs);
     fs.fail_write(1, Failure::DiskFull);
     store.fill_pool();
     append_range(&log, 1..20, 1, 300);
-    assert_eq!(told.load(Ordering::SeqCst), 0);
+    assert_eq!(fatal_calls.load(Ordering::SeqCst), 0);
 }
 
 const STEPS: [Step; 9] = [
@@ -119,7 +120,7 @@ const STEPS: [Step; 9] = [
     Step::Append { frames: 2, payload_bytes: 200 },
 ];
 
-/// Runs all steps and stops as asked; the log's content then.
+/// Runs all steps, shuts down cleanly or uncleanly, and returns the expected log contents.
 fn run_steps(fs: &MemoryFileSystem, (store, log): (Store, Log), clean: bool) -> Model {
     let mut model = Model::of(&log, 1);
     for step in &STEPS {
@@ -134,14 +135,13 @@ fn run_steps(fs: &MemoryFileSystem, (store, log): (Store, Log), clean: bool) -> 
 }
 
 #[test]
-fn a_sync_that_lies_is_reported_after_the_crash_and_never_a_silent_loss() {
+fn falsely_successful_sync_never_causes_silent_data_loss() {
     let honest = MemoryFileSystem::default();
     let opened = open(&honest).expect("open");
     let first = honest.syncs();
     run_steps(&honest, opened, true);
     let (mut reported, mut harmless) = (0, 0);
-    // Which calls are syncs of a preallocated file differs from run to run, so some more lies are tried than were
-    // counted.
+    // The number of preallocation syncs varies between runs, so test a few more syncs than were counted.
     for passing in 0..honest.syncs() - first + 4 {
         let fs = MemoryFileSystem::default();
         let opened = open(&fs).expect("open");
@@ -152,7 +152,7 @@ fn a_sync_that_lies_is_reported_after_the_crash_and_never_a_silent_loss() {
                 assert_eq!(
                     Model::of(&log, model.term()),
                     model,
-                    "the lie of sync {passing} lost data silently"
+                    "lost sync {passing} caused silent data loss"
                 );
                 harmless += 1;
             }
@@ -160,21 +160,21 @@ fn a_sync_that_lies_is_reported_after_the_crash_and_never_a_silent_loss() {
                 assert!(path.starts_with(DIR) && !what.is_empty(), "{path}: {what}");
                 reported += 1;
             }
-            Err(error) => panic!("the lie of sync {passing}: {error}"),
+            Err(error) => panic!("lost sync {passing}: {error}"),
         }
     }
-    assert!(reported >= 8 && harmless > 0, "{reported} lies were reported, {harmless} were harmless");
+    assert!(reported >= 8 && harmless > 0, "{reported} lost syncs were reported, {harmless} were harmless");
 }
 
 #[test]
-fn a_start_in_which_any_call_fails_loses_nothing() {
+fn io_error_at_any_point_during_startup_loses_no_data() {
     for clean in [true, false] {
         let written = MemoryFileSystem::default();
         let opened = open(&written).expect("open");
         let model = run_steps(&written, opened, clean);
         let mut failed = 0;
         for passing in 0.. {
-            let story = format!("clean {clean}, call {passing}");
+            let context = format!("clean {clean}, call {passing}");
             let fs = written.crashed(|_| Keep::All);
             fs.fail_call(passing, Failure::Io);
             let opened = open(&fs);
@@ -184,16 +184,16 @@ fn a_start_in_which_any_call_fails_loses_nothing() {
             failed += u32::from(opened.is_err());
             drop(opened);
             for again in [fs.crashed(|_| Keep::Nothing), fs] {
-                let (_store, log) = open(&again).unwrap_or_else(|error| panic!("{story}: {error}"));
-                assert_eq!(Model::of(&log, model.term()), model, "{story}");
+                let (_store, log) = open(&again).unwrap_or_else(|error| panic!("{context}: {error}"));
+                assert_eq!(Model::of(&log, model.term()), model, "{context}");
             }
         }
-        assert!(failed > 20, "only {failed} starts failed");
+        assert!(failed > 20, "only {failed} startups failed");
     }
 }
 
 #[test]
-fn an_unreadable_sector_of_one_log_leaves_the_others_open() {
+fn unreadable_sector_in_one_log_does_not_affect_other_logs() {
     let fs = MemoryFileSystem::default();
     let opened = open(&fs).expect("open");
     run_steps(&fs, opened, true);
@@ -210,7 +210,7 @@ fn an_unreadable_sector_of_one_log_leaves_the_others_open() {
 }
 
 #[test]
-fn reads_and_writes_in_small_pieces_change_nothing() {
+fn short_reads_and_writes_are_handled() {
     let whole = MemoryFileSystem::default();
     let opened = open(&whole).expect("open");
     let model = run_steps(&whole, opened, false);

@@ -1,5 +1,5 @@
-//! The formats on disk, byte for byte: what this version writes is what the files beside this say, and a directory
-//! made of them opens. A difference is a change of format, which needs a new version.
+//! Golden tests for the on-disk formats. The current code must write exactly the golden files and be able to open them.
+//! Any difference is a format change and requires a new format version.
 use std::{path::Path, sync::Arc};
 
 use fanfare_environment::Environment;
@@ -20,7 +20,7 @@ const FILES: [(&str, &[u8]); 8] = [
     ("logs/events-0/0000000000000003.seg", include_bytes!("../golden/third.seg")),
 ];
 
-/// The file, without most of the room that the journal has for more records.
+/// Returns a file's contents, omitting most of the journal's unused space.
 fn content(fs: &MemoryFileSystem, name: &str) -> Vec<u8> {
     let mut bytes = fs.content(&Path::new(DIR).join(name)).expect("the file was written");
     if name == "journal" {
@@ -30,7 +30,7 @@ fn content(fs: &MemoryFileSystem, name: &str) -> Vec<u8> {
     bytes
 }
 
-/// Each kind of file and record, and frames of two epochs.
+/// Writes every kind of file and record, with frames from two epochs.
 fn write() -> MemoryFileSystem {
     let fs = MemoryFileSystem::default();
     let environment = Environment::system().with_random(Arc::new(NumberSequence::default()));
@@ -54,7 +54,7 @@ fn write() -> MemoryFileSystem {
     append(&log, vec![frame(8, 3, 300)]).expect("append");
     store.close();
     drop((store, log));
-    // A start leaves a journal of one record per log.
+    // Startup compacts the journal to one record per log.
     drop(open_in(&environment, &fs, options()).expect("open"));
     fs
 }

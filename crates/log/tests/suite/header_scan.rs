@@ -1,4 +1,4 @@
-//! Scanning headers visits what reading whole frames gives, and touches little of the files.
+//! Tests that header scans match full reads while reading only a small part of each file.
 use std::ops::ControlFlow;
 
 use fanfare_log::{FrameHeader, Log, MemoryFileSystem, OpenError, ReadError, RollPolicy, memory::Keep};
@@ -23,7 +23,7 @@ fn scan(log: &Log, indexes: std::ops::Range<u64>, prefix_bytes: usize) -> Vec<(F
     visited
 }
 
-/// Headers and first bytes as reading whole frames gives them.
+/// Returns the headers and payload prefixes by reading whole frames.
 fn read(log: &Log, indexes: std::ops::Range<u64>, prefix_bytes: usize) -> Vec<(FrameHeader, Vec<u8>)> {
     let frames = read_all(log).into_iter().filter(|frame| indexes.contains(&frame.header.position.index));
     frames
@@ -42,7 +42,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 40, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_scan_visits_what_a_read_gives(
+    fn header_scan_matches_a_full_read(
         sizes in prop::collection::vec(prop_oneof![0..400_usize, 60_000..90_000_usize], 1..40),
         reopened in 0..40_usize,
         prefix_bytes in prop_oneof![Just(0_usize), 1..300_usize, 1000..100_000_usize],
@@ -82,12 +82,12 @@ fn a_scan_of_large_frames_reads_their_first_pages_only() {
     let before = fs.pages().cached_bytes;
     assert_eq!(scan(&log, 1..sealed + 1, 5000).len() as u64, sealed);
     let read = fs.pages().cached_bytes - before;
-    // One page of header, up to three of the prefix, for each frame.
+    // Each frame needs one page for the header and up to three for the prefix.
     assert!(read <= sealed * 4 * 4096, "{read} bytes were read for {sealed} headers");
 }
 
 #[test]
-fn a_scan_ends_where_its_visitor_breaks_and_refuses_purged_frames() {
+fn scan_stops_when_the_visitor_breaks_and_rejects_purged_frames() {
     let fs = MemoryFileSystem::default();
     let (_store, log) = open(&fs).expect("open");
     append_range(&log, 1..60, 1, 200);
@@ -101,8 +101,8 @@ fn a_scan_ends_where_its_visitor_breaks_and_refuses_purged_frames() {
     assert_eq!(next.expect("scan"), 34);
     let purged = log.read(20, 21, 0).expect("read")[0].header.clone();
     wait(|done| log.purge(purged.position, purged.end_offset(), done)).expect("purge");
-    let refused = log.scan_headers(20..60, |_| 0, |_, _| ControlFlow::Continue(()));
-    assert!(matches!(refused, Err(ReadError::Purged { index: 20, purged: 20 })));
+    let rejected = log.scan_headers(20..60, |_| 0, |_, _| ControlFlow::Continue(()));
+    assert!(matches!(rejected, Err(ReadError::Purged { index: 20, purged: 20 })));
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_damaged_header_ends_a_scan_with_an_error() {
     drop((store, log));
     let oldest = fs.paths().into_iter().find(|path| path.extension().is_some_and(|kind| kind == "seg"));
     let oldest = oldest.expect("a segment");
-    // Header and payload of the first frame: a scan proves the headers and leaves payloads to their owner.
+    // Corrupt each byte of the first frame. A scan verifies the header but not the payload.
     for (at, is_header) in (512..576).map(|at| (at, true)).chain((576..726).map(|at| (at, false))) {
         let damaged = copy(&fs);
         damaged.flip(&oldest, at, 0x10);

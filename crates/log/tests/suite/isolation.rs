@@ -1,4 +1,4 @@
-//! One log's slow work holds up no other log: freeing and truncating, data that queues before votes, a disk that stalls.
+//! Tests that one log's purges, truncations and queued data do not delay other logs, and that disk stalls are detected.
 use std::{
     sync::{Arc, Mutex, mpsc},
     time::Duration,
@@ -8,13 +8,13 @@ use fanfare_environment::{Environment, ManualClock};
 use fanfare_log::{Log, OnDurable, Position, RollPolicy, Store, StoreOptions};
 
 use crate::{
-    support::{LOG, REPLICA, append, append_range, frame, options, read_all, roll, timeless, wait},
+    support::{LOG, REPLICA, append, append_range, frame, frozen_clock, options, read_all, roll, wait},
     watched::{BACKGROUND, CallKind, FLUSHER, WatchedFileSystem},
 };
 
 const OTHER: &str = "events-1";
 const LARGE_FRAME_BYTES: usize = 1024 * 1024;
-/// Bytes that the flusher writes at most before it looks for votes again.
+/// The maximum number of bytes that the flusher writes before it checks for votes again.
 const ROUND_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 fn open_two(fs: &WatchedFileSystem, environment: &Environment, roll: RollPolicy) -> (Store, Log, Log) {
@@ -35,7 +35,7 @@ fn last_of(log: &Log, segment: usize) -> (Position, u64) {
     (span.last, span.end_offset)
 }
 
-/// Takes frames away: all but a few, from either end.
+/// An operation that removes most of a log's frames, from either end.
 type Removal = fn(&Log, OnDurable);
 
 const REMOVALS: [(&str, Removal); 3] = [
@@ -44,7 +44,7 @@ const REMOVALS: [(&str, Removal); 3] = [
         log.purge(position, offset, done);
     }),
     ("truncation", |log, done| log.truncate_after(Some(last_of(log, 0).0.index - 1), done)),
-    ("restart behind a snapshot", |log, done| {
+    ("restart after a snapshot", |log, done| {
         log.purge(Position { term: 3, leader: 1, index: 1000 }, 5000, done);
     }),
 ];
@@ -53,12 +53,12 @@ const REMOVALS: [(&str, Removal); 3] = [
 fn freeing_many_segments_costs_the_flusher_one_record_and_one_sync() {
     for (name, remove) in REMOVALS {
         let fs = WatchedFileSystem::default();
-        let (store, log, other) = open_two(&fs, &timeless(), roll());
+        let (store, log, other) = open_two(&fs, &frozen_clock(), roll());
         append_range(&log, 1..200, 1, 150);
         append_range(&other, 1..3, 1, 150);
         let files = segment_files(&fs, LOG);
         assert!(files > 20, "only {files} segments");
-        // Records the synced ends that the appends left to note.
+        // Flush the sync marks that the appends left pending.
         wait(|done| other.save_vote(vec![1], done)).expect("vote");
         let hold = fs.hold(|call| call.worker == BACKGROUND);
         fs.take_calls(FLUSHER);
@@ -68,20 +68,20 @@ fn freeing_many_segments_costs_the_flusher_one_record_and_one_sync() {
         let kinds: Vec<CallKind> = changes.iter().map(|call| call.kind).collect();
         assert_eq!(kinds, [CallKind::Write, CallKind::Sync], "{name}: {changes:?}");
         assert!(changes.iter().all(|call| call.path.ends_with("journal")), "{name}: {changes:?}");
-        // The background worker stands still, and the other log goes on.
+        // The other log must make progress while the background worker is blocked.
         append_range(&other, 3..6, 1, 150);
-        assert!(segment_files(&fs, LOG) >= files, "{name}: files were freed before the answer");
+        assert!(segment_files(&fs, LOG) >= files, "{name}: files were freed before the callback");
         drop(hold);
         store.close();
-        assert!(segment_files(&fs, LOG) <= 2, "{name}: freed files are left");
+        assert!(segment_files(&fs, LOG) <= 2, "{name}: freed files were not removed");
         assert_eq!(read_all(&other).len(), 5, "{name}");
     }
 }
 
 #[test]
-fn a_worker_stuck_in_recycling_holds_up_no_roll_of_another_log() {
+fn blocked_recycling_does_not_delay_rolls_of_other_logs() {
     let fs = WatchedFileSystem::default();
-    let (store, log, other) = open_two(&fs, &timeless(), roll());
+    let (store, log, other) = open_two(&fs, &frozen_clock(), roll());
     store.fill_pool();
     append_range(&log, 1..100, 1, 150);
     let hold = fs.hold(|call| call.worker == BACKGROUND && call.frees_segment());
@@ -96,10 +96,11 @@ fn a_worker_stuck_in_recycling_holds_up_no_roll_of_another_log() {
 }
 
 #[test]
-fn truncating_reads_from_the_newest_index_entry_on() {
+fn truncation_scans_only_from_the_closest_index_entry() {
     const SEGMENT: u64 = 8 << 20;
     let fs = WatchedFileSystem::default();
-    let (_store, log, _other) = open_two(&fs, &timeless(), RollPolicy { segment_bytes: SEGMENT, ..roll() });
+    let (_store, log, _other) =
+        open_two(&fs, &frozen_clock(), RollPolicy { segment_bytes: SEGMENT, ..roll() });
     let frames = SEGMENT / 4096 - 100;
     for start in (1..frames).step_by(100) {
         append(&log, (start..start + 100).map(|index| frame(index, 1, 3900)).collect()).expect("append");
@@ -117,16 +118,16 @@ fn truncating_reads_from_the_newest_index_entry_on() {
     }
 }
 
-/// Callbacks note their names in the order in which they are called.
+/// Records the order in which named callbacks are called.
 #[derive(Clone, Default)]
-struct Answers(Arc<Mutex<Vec<&'static str>>>);
+struct Completions(Arc<Mutex<Vec<&'static str>>>);
 
-impl Answers {
+impl Completions {
     fn note(&self, name: &'static str) -> OnDurable {
-        let answers = self.clone();
+        let completions = self.clone();
         Box::new(move |result| {
             result.expect("durable");
-            answers.0.lock().expect("no panic").push(name);
+            completions.0.lock().expect("no panic").push(name);
         })
     }
 
@@ -135,15 +136,15 @@ impl Answers {
     }
 }
 
-/// Makes the flusher wait in a callback until `release` is used.
+/// Blocks the flusher in a callback until a message is sent on the returned channel.
 fn hold_flusher(log: &Log) -> mpsc::SyncSender<()> {
     let (release, held) = mpsc::sync_channel(1);
     let (started, waiting) = mpsc::sync_channel(1);
     log.append(
         vec![frame(1, 1, 10)],
         Box::new(move |_| {
-            started.send(()).expect("the test waits");
-            held.recv().expect("the test goes on");
+            started.send(()).expect("the test is still waiting");
+            held.recv().expect("the test releases the callback");
         }),
     );
     waiting.recv().expect("the flusher waits");
@@ -154,66 +155,69 @@ fn hold_flusher(log: &Log) -> mpsc::SyncSender<()> {
 fn a_vote_overtakes_the_queued_data_of_other_logs_and_not_its_own() {
     let fs = WatchedFileSystem::default();
     let roll = RollPolicy { segment_bytes: 1 << 26, ..roll() };
-    let (store, busy, voter) = open_two(&fs, &timeless(), roll);
+    let (store, busy, voter) = open_two(&fs, &frozen_clock(), roll);
     let release = hold_flusher(&busy);
-    let answers = Answers::default();
+    let completions = Completions::default();
     for index in 2..14 {
-        busy.append(vec![frame(index, 1, LARGE_FRAME_BYTES)], answers.note("data"));
+        busy.append(vec![frame(index, 1, LARGE_FRAME_BYTES)], completions.note("data"));
     }
-    voter.append(vec![frame(1, 1, 10)], answers.note("own data"));
-    voter.save_vote(vec![1], answers.note("vote"));
-    voter.append(vec![frame(2, 1, 10)], answers.note("later data"));
+    voter.append(vec![frame(1, 1, 10)], completions.note("own data"));
+    voter.save_vote(vec![1], completions.note("vote"));
+    voter.append(vec![frame(2, 1, 10)], completions.note("later data"));
     release.send(()).expect("the flusher waits");
     store.close();
-    let order = answers.of();
+    let order = completions.of();
     assert_eq!(&order[..3], ["own data", "vote", "data"], "{order:?}");
     assert_eq!(order.last(), Some(&"later data"), "{order:?}");
     assert_eq!(voter.vote(), Some(vec![1]));
 }
 
 #[test]
-fn a_vote_waits_for_one_round_of_other_logs_at_most() {
+fn vote_waits_for_at_most_one_round_of_other_logs() {
     let fs = WatchedFileSystem::default();
     let roll = RollPolicy { segment_bytes: 1 << 26, ..roll() };
-    let (_store, busy, voter) = open_two(&fs, &timeless(), roll);
+    let (_store, busy, voter) = open_two(&fs, &frozen_clock(), roll);
     let release = hold_flusher(&busy);
-    let answers = Answers::default();
-    let told = answers.clone();
-    // The vote comes when the first round has been taken.
-    busy.append(vec![frame(2, 1, 10)], Box::new(move |_| voter.save_vote(vec![1], told.note("vote"))));
+    let completions = Completions::default();
+    let vote_completions = completions.clone();
+    // Submit the vote after the flusher has taken the first round.
+    busy.append(
+        vec![frame(2, 1, 10)],
+        Box::new(move |_| voter.save_vote(vec![1], vote_completions.note("vote"))),
+    );
     for index in 3..40 {
-        busy.append(vec![frame(index, 1, LARGE_FRAME_BYTES)], answers.note("data"));
+        busy.append(vec![frame(index, 1, LARGE_FRAME_BYTES)], completions.note("data"));
     }
     release.send(()).expect("the flusher waits");
     append(&busy, vec![frame(40, 1, 10)]).expect("append");
-    let order = answers.of();
-    let before = order.iter().position(|name| *name == "vote").expect("answered");
+    let order = completions.of();
+    let before = order.iter().position(|name| *name == "vote").expect("the vote completed");
     assert!(before <= ROUND_BYTES_MAX / LARGE_FRAME_BYTES, "{before} large frames went before the vote");
     assert_eq!(order.len(), 38);
 }
 
 #[test]
-fn a_stalled_disk_is_noticed_while_it_stalls() {
+fn disk_stall_is_detected_while_in_progress() {
     let clock = Arc::new(ManualClock::default());
     let environment = Environment::system().with_clock(clock.clone());
     let fs = WatchedFileSystem::default();
     let (store, log, other) = open_two(&fs, &environment, roll());
     assert_eq!(store.oldest_unsynced(), Duration::ZERO);
     let hold = fs.hold(|call| call.is(FLUSHER, CallKind::Sync));
-    let (answered, answers) = mpsc::sync_channel(2);
-    let tell = answered.clone();
-    log.append(vec![frame(1, 1, 10)], Box::new(move |_| tell.send(()).unwrap_or_default()));
+    let (sender, receiver) = mpsc::sync_channel(2);
+    let append_sender = sender.clone();
+    log.append(vec![frame(1, 1, 10)], Box::new(move |_| append_sender.send(()).unwrap_or_default()));
     fs.wait_until_held();
     clock.advance_ms(1500);
     assert_eq!(store.oldest_unsynced(), Duration::from_millis(1500));
     // A later request does not make the stall look shorter.
-    other.save_vote(vec![1], Box::new(move |_| answered.send(()).unwrap_or_default()));
+    other.save_vote(vec![1], Box::new(move |_| sender.send(()).unwrap_or_default()));
     clock.advance_ms(500);
     assert_eq!(store.oldest_unsynced(), Duration::from_secs(2));
     drop(hold);
-    answers.recv().expect("durable");
-    answers.recv().expect("durable");
-    // The answer comes from within a round; the next request is answered after the round has ended.
+    receiver.recv().expect("durable");
+    receiver.recv().expect("durable");
+    // Callbacks run during a round, so wait for another request to be sure that the round has ended.
     append(&log, vec![frame(2, 1, 10)]).expect("append");
     store.close();
     assert_eq!(store.oldest_unsynced(), Duration::ZERO);

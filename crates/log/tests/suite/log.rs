@@ -1,4 +1,4 @@
-//! What a log promises while nothing goes wrong, and across orderly and abrupt restarts.
+//! Tests for normal log operation, including clean and unclean restarts.
 use crate::support::{
     LOG, REPLICA, append, append_range, frame, open, open_with, options, read_all, roll, wait,
 };
@@ -26,7 +26,7 @@ fn a_reopened_log_holds_what_was_appended() {
 }
 
 #[test]
-fn offsets_are_dense_across_segments_and_found_again() {
+fn offsets_are_contiguous_across_segments_and_can_be_looked_up() {
     let fs = MemoryFileSystem::default();
     let (_store, log) = open(&fs).expect("open");
     append_range(&log, 1..60, 1, 100);
@@ -46,7 +46,7 @@ fn offsets_are_dense_across_segments_and_found_again() {
 }
 
 #[test]
-fn truncated_frames_stay_away_and_others_take_their_place() {
+fn truncated_frames_are_permanently_replaced() {
     let fs = MemoryFileSystem::default();
     let (store, log) = open(&fs).expect("open");
     append_range(&log, 1..50, 1, 100);
@@ -81,7 +81,7 @@ fn a_purge_frees_whole_segments_and_hides_the_rest() {
 }
 
 #[test]
-fn a_purge_above_the_end_starts_the_log_anew_behind_it() {
+fn purge_beyond_the_end_restarts_the_log() {
     let fs = MemoryFileSystem::default();
     let (store, log) = open(&fs).expect("open");
     append_range(&log, 1..30, 1, 100);
@@ -119,7 +119,7 @@ fn a_cleared_log_has_no_segment_and_continues_after_a_crash() {
 }
 
 #[test]
-fn a_vote_is_there_after_a_crash_once_it_is_called_durable() {
+fn durable_vote_survives_a_crash() {
     let fs = MemoryFileSystem::default();
     let (_store, log) = open(&fs).expect("open");
     wait(|done| log.save_vote(vec![1, 2, 3], done)).expect("vote");
@@ -134,17 +134,20 @@ fn a_truncation_is_effective_before_it_is_durable() {
     let (_store, log) = open(&fs).expect("open");
     append_range(&log, 1..30, 1, 100);
     let offset = log.read(11, 12, 0).expect("read")[0].header.base_offset;
-    // The flusher is held up in a callback, so the frames are still on disk while we look.
+    // Block the flusher in a callback, so that the truncated frames are still on disk during the checks.
     let (entered, wait_entered) = mpsc::sync_channel(1);
     let (release, wait_release) = mpsc::sync_channel::<()>(1);
     let hold = move |_: Result<(), _>| {
-        entered.send(()).expect("the test waits");
+        entered.send(()).expect("the test is still waiting");
         wait_release.recv().expect("the test releases");
     };
     log.save_vote(vec![1], Box::new(hold));
-    wait_entered.recv().expect("the flusher got there");
+    wait_entered.recv().expect("the flusher entered the callback");
     let (done, wait_done) = mpsc::sync_channel(1);
-    log.truncate_after(Some(10), Box::new(move |result| done.send(result).expect("the test waits")));
+    log.truncate_after(
+        Some(10),
+        Box::new(move |result| done.send(result).expect("the test is still waiting")),
+    );
     assert_eq!(read_all(&log).len(), 10);
     assert_eq!(log.index_of_offset(offset).expect("lookup"), None);
     assert_eq!(log.index_of_time(1000 + 10 * 10 + 5).expect("lookup"), None);
@@ -152,13 +155,13 @@ fn a_truncation_is_effective_before_it_is_durable() {
     assert_eq!(log.read(10, 20, u64::MAX).expect("read")[1].header.position.term, 2);
     assert_eq!(log.bounds().synced_index, 10);
     release.send(()).expect("the flusher waits");
-    wait_done.recv().expect("answered").expect("truncate");
+    wait_done.recv().expect("callback").expect("truncate");
     append_range(&log, 12..20, 2, 100);
     assert_eq!(log.bounds().synced_index, 19);
 }
 
 #[test]
-fn a_read_leaves_the_payload_that_finds_no_room_on_disk() {
+fn read_skips_the_payload_that_exceeds_the_limit() {
     const PAYLOAD_BYTES: u64 = 512 << 10;
     let fs = MemoryFileSystem::default();
     let segment_bytes = 8 << 20;
@@ -168,12 +171,15 @@ fn a_read_leaves_the_payload_that_finds_no_room_on_disk() {
     let spans = log.segments();
     assert_eq!(spans.len(), 1);
     let path = fs.paths().into_iter().find(|path| path.extension().is_some_and(|kind| kind == "seg"));
-    // The end of the third payload, behind all that is read ahead with its header.
+    // The end of the third payload, which is beyond the read-ahead for its header.
     let third_end = spans[0].bytes - PAYLOAD_BYTES - 64;
     fs.fail_reads(&path.expect("a segment"), third_end - 100..third_end);
     for bytes_max in [2 * PAYLOAD_BYTES, 3 * PAYLOAD_BYTES - 1] {
         assert_eq!(log.read(0, 4, bytes_max).expect("two frames").len(), 2);
     }
     assert!(matches!(log.read(0, 4, 3 * PAYLOAD_BYTES), Err(ReadError::Io { .. })));
-    assert!(matches!(log.read(2, 4, 0), Err(ReadError::Io { .. })), "one frame is read whatever its size");
+    assert!(
+        matches!(log.read(2, 4, 0), Err(ReadError::Io { .. })),
+        "the first frame is read regardless of its size"
+    );
 }

@@ -1,4 +1,4 @@
-//! The log's promises, on tiny segments in memory.
+//! Integration tests for the log. Most use tiny segments on an in-memory file system.
 mod crash;
 mod damage;
 mod descriptors;

@@ -1,4 +1,4 @@
-//! What a log should hold after a sequence of steps, kept as simply as possible.
+//! A simple reference model of a log's contents after a sequence of steps.
 use std::collections::BTreeMap;
 
 use fanfare_log::{Frame, Log, NewFrame, Position};
@@ -11,7 +11,7 @@ pub(crate) enum Step {
         frames: u64,
         payload_bytes: usize,
     },
-    /// Keeps all but this many frames.
+    /// Truncates this many frames from the end.
     Truncate {
         dropped: u64,
     },
@@ -19,7 +19,7 @@ pub(crate) enum Step {
     Purge {
         kept: u64,
     },
-    /// Continues this far above the end.
+    /// Restarts the log this many indexes beyond its end.
     Restart {
         skipped: u64,
     },
@@ -39,7 +39,7 @@ pub(crate) struct Model {
 }
 
 impl Model {
-    /// Does the step on `log` and waits until it is durable.
+    /// Applies the step to `log` and waits until it is durable.
     pub(crate) fn run(&mut self, step: &Step, log: &Log) {
         match *step {
             Step::Append { frames, payload_bytes } => {
@@ -63,7 +63,7 @@ impl Model {
         *self = self.outcomes(step).pop().expect("a step has an outcome");
     }
 
-    /// States that a crash within the step may leave; the last one is that of the whole step.
+    /// Returns the states that a crash during the step can leave. The last one is the completed step.
     pub(crate) fn outcomes(&self, step: &Step) -> Vec<Self> {
         let mut next = self.clone();
         match *step {
@@ -104,7 +104,7 @@ impl Model {
         vec![self.clone(), next]
     }
 
-    /// What `log` holds, in the same terms.
+    /// Builds a model from the actual contents of `log`.
     pub(crate) fn of(log: &Log, term: u64) -> Self {
         let bounds = log.bounds();
         let first = bounds.purged.map_or(1, |purged| purged.index + 1);
@@ -120,7 +120,7 @@ impl Model {
         }
     }
 
-    /// Every offset is found in the frame that holds it, and every time at the first frame that is not older.
+    /// Checks that every offset and timestamp lookup returns the expected frame.
     pub(crate) fn check_lookups(&self, log: &Log) {
         let offset_of = |(position, base, _): &(Position, u64, Vec<u8>)| (position.index, *base);
         for (index, base) in self.frames.values().map(offset_of) {

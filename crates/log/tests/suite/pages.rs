@@ -1,4 +1,4 @@
-//! What the log leaves in the page cache, and what writing costs without it.
+//! Tests for page cache usage and for avoiding read-modify-write cycles.
 use fanfare_log::{MemoryFileSystem, RollPolicy, StoreOptions};
 
 use crate::support::{LOG, REPLICA, append, append_range, frame, open_with, options, read_all};
@@ -18,7 +18,7 @@ fn roll(segment_bytes: u64) -> RollPolicy {
 }
 
 #[test]
-fn the_written_log_stays_in_memory_only_up_to_its_limit() {
+fn page_cache_usage_stays_within_its_limit() {
     for (segment_bytes, pool_segments_max) in
         [(SEGMENT_BYTES, 0), (SEGMENT_BYTES, 20), (LARGE_SEGMENT_BYTES, 0)]
     {
@@ -28,7 +28,7 @@ fn the_written_log_stays_in_memory_only_up_to_its_limit() {
         let log = store.open_log(LOG, REPLICA, roll(segment_bytes)).expect("open log");
         let before = fs.pages().cached_bytes;
         append_range(&log, 1..2500, 1, FRAME_BYTES);
-        // Whatever is still to be dropped is when the store is closed.
+        // Closing the store completes all pending evictions.
         store.close();
         let kept = fs.pages().cached_bytes - before;
         assert!(kept >= PAGE_CACHE_BYTES / 2, "{kept} bytes kept in memory");
@@ -37,7 +37,7 @@ fn the_written_log_stays_in_memory_only_up_to_its_limit() {
 }
 
 #[test]
-fn without_a_limit_nothing_is_dropped() {
+fn nothing_is_evicted_without_a_limit() {
     let fs = MemoryFileSystem::default();
     let store = open_with(&fs, StoreOptions { page_cache_bytes: 0, ..paged(0) }).expect("open");
     let log = store.open_log(LOG, REPLICA, roll(SEGMENT_BYTES)).expect("open log");
@@ -47,7 +47,7 @@ fn without_a_limit_nothing_is_dropped() {
 }
 
 #[test]
-fn no_page_is_read_in_order_to_write_a_part_of_it() {
+fn partial_page_writes_do_not_cause_reads() {
     for pool_segments_max in [0, 2, 40] {
         let fs = MemoryFileSystem::default();
         let store = open_with(&fs, paged(pool_segments_max)).expect("open");

@@ -1,4 +1,4 @@
-//! Spare segments are there when they are needed, and cost nobody the room or the time that logs need.
+//! Tests that the pool provides spare segments without taking disk space or time that the logs need.
 use std::{
     path::Path,
     sync::{
@@ -26,10 +26,10 @@ fn pool_files(fs: &MemoryFileSystem) -> usize {
     fs.paths().iter().filter(|path| path.starts_with(&pool)).count()
 }
 
-fn eventually(story: &str, condition: impl Fn() -> bool) {
+fn eventually(context: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + DEADLINE;
     while !condition() {
-        assert!(Instant::now() < deadline, "not in time: {story}");
+        assert!(Instant::now() < deadline, "timed out waiting until {context}");
         thread::yield_now();
     }
 }
@@ -38,7 +38,7 @@ fn keep_filled(store: &Store, quiet: Duration) {
     store.keep_pool_filled(quiet).expect("a thread");
 }
 
-/// What filling never touches.
+/// Returns the free space that filling the pool must leave.
 fn reserve_bytes() -> u64 {
     2 * SEGMENT_BYTES + options().queue_bytes_max
 }
@@ -55,7 +55,7 @@ fn a_pool_is_not_refilled_while_segments_are_being_started() {
 }
 
 #[test]
-fn a_pool_that_is_kept_filled_replaces_every_spare_that_was_taken() {
+fn filler_replaces_every_used_spare() {
     let fs = MemoryFileSystem::default();
     let (store, log) = open(&fs).expect("open");
     keep_filled(&store, Duration::ZERO);
@@ -70,7 +70,7 @@ fn a_pool_that_is_kept_filled_replaces_every_spare_that_was_taken() {
 }
 
 #[test]
-fn filling_ends_with_the_store_and_leaves_the_directory_free() {
+fn filler_stops_with_the_store_and_releases_the_directory() {
     let close: [fn(Store); 2] = [|store| store.close(), drop];
     for close in close {
         for _ in 0..50 {
@@ -85,7 +85,7 @@ fn filling_ends_with_the_store_and_leaves_the_directory_free() {
 }
 
 #[test]
-fn filling_leaves_the_logs_their_room() {
+fn filling_leaves_free_space_for_the_logs() {
     for (free, spares) in [(0, 0), (SEGMENT_BYTES - 1, 0), (SEGMENT_BYTES, 1), (2 * SEGMENT_BYTES, 2)] {
         let fs = MemoryFileSystem::default();
         let (store, log) = open(&fs).expect("open");
@@ -97,7 +97,7 @@ fn filling_leaves_the_logs_their_room() {
 }
 
 #[test]
-fn filling_goes_on_with_the_next_segment_after_room_was_made() {
+fn filling_resumes_at_the_next_roll_after_space_is_freed() {
     let fs = MemoryFileSystem::default();
     let (store, log) = open(&fs).expect("open");
     fs.leave_free(reserve_bytes());
@@ -111,7 +111,7 @@ fn filling_goes_on_with_the_next_segment_after_room_was_made() {
 }
 
 #[test]
-fn a_spare_that_cannot_be_written_is_removed_and_the_store_goes_on() {
+fn failed_spare_is_removed_and_the_store_stays_usable() {
     for failure in [Failure::Io, Failure::DiskFull] {
         for (fail, passing) in [
             (MemoryFileSystem::fail_write as fn(&MemoryFileSystem, u64, Failure), 0),
@@ -120,9 +120,9 @@ fn a_spare_that_cannot_be_written_is_removed_and_the_store_goes_on() {
             (MemoryFileSystem::fail_sync, 1),
         ] {
             let fs = MemoryFileSystem::default();
-            let told = Arc::new(AtomicBool::new(false));
-            let tell = told.clone();
-            let on_fatal = Box::new(move |_: &_| tell.store(true, Ordering::SeqCst));
+            let failed = Arc::new(AtomicBool::new(false));
+            let flag = failed.clone();
+            let on_fatal = Box::new(move |_: &_| flag.store(true, Ordering::SeqCst));
             let files = Arc::new(fs.clone());
             let store = Store::open(&Environment::system(), files, Path::new(DIR), options(), on_fatal);
             let store = store.expect("open");
@@ -133,16 +133,16 @@ fn a_spare_that_cannot_be_written_is_removed_and_the_store_goes_on() {
             append_range(&log, 1..4, 1, 300);
             store.fill_pool();
             assert_eq!(pool_files(&fs), 2);
-            assert!(!told.load(Ordering::SeqCst));
+            assert!(!failed.load(Ordering::SeqCst));
         }
     }
 }
 
-/// A buffer that tells, when it is freed, whether the log could be used meanwhile.
+/// A buffer that reports, when it is dropped, whether the log was usable at that moment.
 struct Watched {
     log: Log,
     content: Vec<u8>,
-    told: mpsc::SyncSender<bool>,
+    report: mpsc::SyncSender<bool>,
 }
 
 impl AsRef<[u8]> for Watched {
@@ -157,7 +157,7 @@ impl Drop for Watched {
         let (sender, receiver) = mpsc::sync_channel(1);
         thread::spawn(move || sender.send(log.bounds().last.is_some()));
         let usable = receiver.recv_timeout(Duration::from_secs(5)).is_ok();
-        self.told.send(usable).expect("the test waits");
+        self.report.send(usable).expect("the test is still waiting");
     }
 }
 
@@ -168,7 +168,7 @@ fn position(index: u64) -> Position {
 }
 
 #[test]
-fn the_log_can_be_used_while_buffers_that_left_memory_are_freed() {
+fn log_is_not_locked_while_evicted_buffers_are_freed() {
     let ways: [Way; 4] = [
         ("evict", |log| append(log, vec![frame(3, 1, 3000)]).expect("append")),
         ("purge", |log| wait(|done| log.purge(position(1), 2, done)).expect("purge")),
@@ -179,11 +179,11 @@ fn the_log_can_be_used_while_buffers_that_left_memory_are_freed() {
         let fs = MemoryFileSystem::default();
         let store = open_with(&fs, StoreOptions { cache_bytes: 3000, ..options() }).expect("open");
         let log = store.open_log(LOG, REPLICA, roll()).expect("open log");
-        let (told, freed) = mpsc::sync_channel(1);
-        let watched = Watched { log: log.clone(), content: vec![1; 1000], told };
+        let (report, freed) = mpsc::sync_channel(1);
+        let watched = Watched { log: log.clone(), content: vec![1; 1000], report };
         let payload = Payload::new(vec![Bytes::from_owner(watched)]);
         append(&log, vec![NewFrame { payload, ..frame(1, 1, 0) }]).expect("append");
-        // The flusher has let go of the first round when it answers the second.
+        // By the time the second append completes, the flusher has dropped its references from the first round.
         append(&log, vec![frame(2, 1, 10)]).expect("append");
         assert!(freed.try_recv().is_err(), "{name}: still in memory");
         leave(&log);

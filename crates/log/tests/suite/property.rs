@@ -1,4 +1,4 @@
-//! Any sequence of steps, restarts and power losses leaves what the model says.
+//! Property test: after any sequence of steps, restarts and power losses, the log matches the model.
 use fanfare_log::{MemoryFileSystem, StoreOptions};
 use proptest::prelude::*;
 
@@ -12,7 +12,7 @@ enum Event {
     Do(Step),
     Close,
     Kill,
-    /// The bits say what is kept of the writes that no sync has covered.
+    /// The bits select which unsynced writes survive.
     PowerLoss(u64),
 }
 
@@ -55,7 +55,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 120, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_log_is_what_was_done_to_it(
+    fn log_matches_the_model(
         events in prop::collection::vec(event(), 1..40),
         options in any_options(),
     ) {

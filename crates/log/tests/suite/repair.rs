@@ -1,4 +1,4 @@
-//! Repair of a damaged log: intact entries stay, lost ones keep their index and offsets, nothing is deleted.
+//! Repair tests. Intact entries are kept, lost entries keep their indexes and offsets, and no data is deleted.
 use std::{
     ops::Range,
     path::{Path, PathBuf},
@@ -24,7 +24,7 @@ fn segments(fs: &MemoryFileSystem) -> Vec<PathBuf> {
     fs.paths().into_iter().filter(is_segment).collect()
 }
 
-/// Several segments with an epoch mark in between, stopped as asked, and the frames that they hold.
+/// Writes several segments with an epoch mark and shuts down cleanly or uncleanly. Returns the file system and frames.
 fn written(clean: bool) -> (MemoryFileSystem, Vec<Frame>) {
     let fs = MemoryFileSystem::default();
     let (store, log) = open(&fs).expect("open");
@@ -41,29 +41,29 @@ fn written(clean: bool) -> (MemoryFileSystem, Vec<Frame>) {
     (fs, frames)
 }
 
-/// Every frame as it was appended, or a filler in its place. Returns how many are fillers.
-fn assert_patched(fs: &MemoryFileSystem, frames: &[Frame], story: &str) -> usize {
-    let (store, log) = open(fs).unwrap_or_else(|error| panic!("{story}: {error}"));
+/// Asserts that every frame is either unchanged or replaced by a filler, and returns the number of fillers.
+fn assert_patched(fs: &MemoryFileSystem, frames: &[Frame], context: &str) -> usize {
+    let (store, log) = open(fs).unwrap_or_else(|error| panic!("{context}: {error}"));
     let found = read_all(&log);
-    assert_eq!(found.len(), frames.len(), "{story}");
+    assert_eq!(found.len(), frames.len(), "{context}");
     let (mut fillers, mut next_offset) = (0, 0);
     for (found, expected) in found.iter().zip(frames) {
-        assert_eq!(found.header.position.index, expected.header.position.index, "{story}");
-        assert_eq!(found.header.base_offset, next_offset, "{story}");
+        assert_eq!(found.header.position.index, expected.header.position.index, "{context}");
+        assert_eq!(found.header.base_offset, next_offset, "{context}");
         next_offset += u64::from(found.header.count);
         if found.header.kind == FILLER {
             fillers += 1;
-            assert!(found.payload.is_empty() && found.header.position.term <= 2, "{story}");
+            assert!(found.payload.is_empty() && found.header.position.term <= 2, "{context}");
         } else {
-            assert_eq!(found, expected, "{story}");
+            assert_eq!(found, expected, "{context}");
         }
     }
     let last = frames.last().expect("there are frames");
-    assert_eq!(log.bounds().next_offset, last.header.base_offset + u64::from(last.header.count), "{story}");
+    assert_eq!(log.bounds().next_offset, last.header.base_offset + u64::from(last.header.count), "{context}");
     append_range(&log, FRAMES..FRAMES + 2, 3, 100);
     drop((store, log));
-    let (_store, log) = open(fs).unwrap_or_else(|error| panic!("{story}, after an append: {error}"));
-    assert_eq!(read_all(&log).len(), frames.len() + 2, "{story}");
+    let (_store, log) = open(fs).unwrap_or_else(|error| panic!("{context}, after an append: {error}"));
+    assert_eq!(read_all(&log).len(), frames.len() + 2, "{context}");
     fillers
 }
 
@@ -82,13 +82,13 @@ fn report(fs: &MemoryFileSystem) -> Result<DamageReport, OpenError> {
     open_store(fs)?.inspect_damage(LOG, &RepairHints::default())
 }
 
-/// As an operator does it: nothing is accepted where nothing is wrong, and nothing is wrong after that.
-fn repair(fs: &MemoryFileSystem, story: &str) {
-    let found = report(fs).unwrap_or_else(|error| panic!("{story}: {error}"));
+/// Repairs the log as an operator would: inspects it, repairs it only if necessary, and verifies the result.
+fn repair(fs: &MemoryFileSystem, context: &str) {
+    let found = report(fs).unwrap_or_else(|error| panic!("{context}: {error}"));
     if !found.damaged.is_empty() || found.needs_repair {
-        repair_log(fs).unwrap_or_else(|error| panic!("{story}: {error}"));
-        let left = report(fs).unwrap_or_else(|error| panic!("{story}: {error}"));
-        assert!(left.damaged.is_empty() && !left.needs_repair, "{story}: {left:?}");
+        repair_log(fs).unwrap_or_else(|error| panic!("{context}: {error}"));
+        let left = report(fs).unwrap_or_else(|error| panic!("{context}: {error}"));
+        assert!(left.damaged.is_empty() && !left.needs_repair, "{context}: {left:?}");
     }
 }
 
@@ -97,7 +97,7 @@ fn quarantined(fs: &MemoryFileSystem) -> Vec<Vec<u8>> {
     paths.map(|path| fs.content(&path).expect("it exists")).collect()
 }
 
-/// Makes zeros of a part of a file.
+/// Zeroes a range of a file.
 fn blank(fs: &MemoryFileSystem, path: &Path, range: Range<usize>) {
     let content = fs.content(path).expect("it exists");
     for at in range {
@@ -106,62 +106,65 @@ fn blank(fs: &MemoryFileSystem, path: &Path, range: Range<usize>) {
 }
 
 #[test]
-fn a_flipped_byte_costs_its_own_frames_and_no_offset() {
+fn flipped_byte_loses_only_affected_frames_and_preserves_offsets() {
     for clean in [true, false] {
         let (fs, frames) = written(clean);
         for path in segments(&fs) {
             let content = fs.content(&path).expect("it exists");
             for at in (0..content.len() as u64).step_by(11) {
-                let story = format!("clean {clean}, {} flipped at {at}", path.display());
+                let context = format!("clean {clean}, {} flipped at {at}", path.display());
                 let damaged = copy(&fs);
                 damaged.flip(&path, at, 0x10);
                 let before = damaged.content(&path).expect("it exists");
                 let inspected = match inspect(&damaged) {
                     Ok(lost) => lost,
-                    // A flipped version may be a newer one: nothing is touched.
+                    // A flipped version field can look like a newer format, which is left untouched.
                     Err(OpenError::Newer { .. }) if (8..12).contains(&at) => continue,
-                    Err(error) => panic!("{story}: {error}"),
+                    Err(error) => panic!("{context}: {error}"),
                 };
                 assert_eq!(
                     damaged.content(&path).expect("it exists"),
                     before,
-                    "{story}: an inspection writes"
+                    "{context}: the inspection modified the file"
                 );
-                let lost = repair_log(&damaged).unwrap_or_else(|error| panic!("{story}: {error}"));
-                assert_eq!(lost, inspected, "{story}");
-                let fillers = assert_patched(&damaged, &frames, &story);
+                let lost = repair_log(&damaged).unwrap_or_else(|error| panic!("{context}: {error}"));
+                assert_eq!(lost, inspected, "{context}");
+                let fillers = assert_patched(&damaged, &frames, &context);
                 let counted: u64 = lost.iter().map(|lost| lost.indexes.end - lost.indexes.start).sum();
-                assert_eq!(fillers as u64, counted, "{story}");
+                assert_eq!(fillers as u64, counted, "{context}");
                 if (512..content.len() as u64 - 600).contains(&at) {
-                    assert!(fillers <= 7, "{story}: {lost:?}");
+                    assert!(fillers <= 7, "{context}: {lost:?}");
                 }
                 let file = path.display().to_string();
                 assert!(
                     lost.iter().all(|lost| lost.path == file && !lost.cause.is_empty()),
-                    "{story}: {lost:?}"
+                    "{context}: {lost:?}"
                 );
                 let kept = quarantined(&damaged);
-                assert!(fillers == 0 || kept.contains(&before), "{story}: not kept");
+                assert!(fillers == 0 || kept.contains(&before), "{context}: not quarantined");
             }
         }
     }
 }
 
 #[test]
-fn a_missing_segment_costs_its_own_frames_and_no_offset() {
+fn missing_segment_loses_only_its_frames_and_preserves_offsets() {
     let (fs, frames) = written(false);
     for path in segments(&fs) {
         let damaged = copy(&fs);
         damaged.cut(&path, 0);
         let lost = repair_log(&damaged).expect("repair");
         assert_eq!(lost.len(), 1, "{lost:?}");
-        let story = format!("{} emptied", path.display());
-        assert!(assert_patched(&damaged, &frames, &story) < frames.len(), "{story}: all is lost");
+        let context = format!("{} emptied", path.display());
+        assert!(
+            assert_patched(&damaged, &frames, &context) < frames.len(),
+            "{context}: all frames were lost"
+        );
     }
 }
 
 #[test]
-fn a_whole_log_stays_as_it_is() {
+fn repair_does_not_modify_an_intact_log() {
     let (fs, frames) = written(false);
     let before: Vec<_> = segments(&fs).iter().map(|path| fs.content(path).expect("it exists")).collect();
     assert_eq!(repair_log(&fs).expect("repair"), []);
@@ -186,7 +189,7 @@ fn fillers_get_the_hinted_positions() {
 }
 
 #[test]
-fn damage_below_the_purge_point_takes_nothing_that_is_kept() {
+fn corruption_below_the_purge_point_loses_no_retained_frames() {
     let (fs, frames) = written(true);
     let (store, log) = open(&fs).expect("open");
     let purged = frames[13].header.position;
@@ -207,8 +210,8 @@ fn next_offset_of(frames: &[Frame]) -> u64 {
     frames.last().map_or(0, |last| last.header.base_offset + u64::from(last.header.count))
 }
 
-/// Whatever a crash in the middle leaves, the log opens with every offset in its place or still says that it is
-/// damaged; made again, the repair ends the same.
+/// After a crash at any point in a repair, the log either opens with all offsets intact or is still reported as
+/// corrupt. Repeating the repair gives the same result.
 #[test]
 fn an_interrupted_repair_can_be_repeated() {
     for clean in [true, false] {
@@ -217,25 +220,25 @@ fn an_interrupted_repair_can_be_repeated() {
             for damage in [700, 20, 530] {
                 let damaged = copy(&fs);
                 damaged.flip(&path, damage, 1);
-                // What a crash goes back to is damaged, too.
+                // Copy again, so that the corruption is part of the base state that `after` rewinds to.
                 let damaged = copy(&damaged);
                 let start = damaged.operations();
                 repair_log(&damaged).expect("repair");
                 let end = damaged.operations();
                 for count in start..end {
                     for keep in [Keep::All, Keep::Nothing] {
-                        let story = format!("{} at {damage}, {keep:?} of {count}", path.display());
+                        let context = format!("{} at {damage}, {keep:?} of {count}", path.display());
                         let crashed = damaged.after(count).crashed(|_| keep);
                         let again = crashed.crashed(|_| Keep::All);
                         match open(&crashed) {
                             Ok((_store, log)) => {
-                                assert_eq!(log.bounds().next_offset, next_offset_of(&frames), "{story}")
+                                assert_eq!(log.bounds().next_offset, next_offset_of(&frames), "{context}")
                             }
                             Err(OpenError::Corrupt { .. }) => (),
-                            Err(error) => panic!("{story}: {error}"),
+                            Err(error) => panic!("{context}: {error}"),
                         }
-                        repair(&again, &story);
-                        assert_patched(&again, &frames, &story);
+                        repair(&again, &context);
+                        assert_patched(&again, &frames, &context);
                     }
                 }
             }
@@ -244,19 +247,19 @@ fn an_interrupted_repair_can_be_repeated() {
 }
 
 #[test]
-fn an_unknown_log_is_refused() {
+fn unknown_log_is_rejected() {
     let (fs, _) = written(true);
     let store = open_store(&fs).expect("open");
-    let refused = store.inspect_damage("events-7", &RepairHints::default());
-    assert!(matches!(refused, Err(OpenError::Corrupt { path, .. }) if path.ends_with("events-7")));
+    let rejected = store.inspect_damage("events-7", &RepairHints::default());
+    assert!(matches!(rejected, Err(OpenError::Corrupt { path, .. }) if path.ends_with("events-7")));
     assert!(!Path::new("/data/quarantine").exists());
 }
 
 #[test]
-fn a_segment_that_was_never_begun_is_no_loss() {
+fn unused_preallocated_segment_needs_no_repair() {
     let fs = MemoryFileSystem::default();
     let (store, log) = open(&fs).expect("open");
-    // Leaves too little room for one more, so that the next segment is made.
+    // Nearly fill the segment, so that the next one is preallocated.
     append_range(&log, 1..5, 1, 300);
     let frames = read_all(&log);
     store.close();
@@ -284,7 +287,7 @@ fn fillers_of_an_earlier_repair_do_not_count_as_readable() {
 }
 
 #[test]
-fn a_segment_that_holds_nothing_but_damage_is_set_aside() {
+fn entirely_corrupt_segment_is_quarantined() {
     let fs = MemoryFileSystem::default();
     let (store, log) = open(&fs).expect("open");
     store.close();
@@ -298,7 +301,7 @@ fn a_segment_that_holds_nothing_but_damage_is_set_aside() {
 }
 
 #[test]
-fn a_blank_header_before_a_segment_made_ahead_is_damage() {
+fn blank_header_before_a_preallocated_segment_is_corruption() {
     let fs = MemoryFileSystem::default();
     let (store, log) = open(&fs).expect("open");
     append_range(&log, 1..9, 1, 300);
@@ -325,7 +328,7 @@ fn open_large(fs: &MemoryFileSystem) -> (Store, Log) {
     (store, log)
 }
 
-/// Returns how many frames are fillers; all others are as they were appended.
+/// Asserts that all frames other than fillers are unchanged, and returns the number of fillers.
 fn assert_whole(fs: &MemoryFileSystem, frames: &[Frame]) -> usize {
     let (_store, log) = open_large(fs);
     let found = read_all(&log);
@@ -336,7 +339,7 @@ fn assert_whole(fs: &MemoryFileSystem, frames: &[Frame]) -> usize {
 }
 
 #[test]
-fn pages_that_cannot_be_read_cost_their_own_frames_and_no_offset() {
+fn unreadable_pages_lose_only_their_frames_and_preserve_offsets() {
     const PAGE: u64 = 4096;
     let fs = MemoryFileSystem::default();
     let (store, log) = open_large(&fs);
@@ -346,23 +349,23 @@ fn pages_that_cannot_be_read_cost_their_own_frames_and_no_offset() {
     drop((store, log));
     let [first, _, newest] = &segments(&fs)[..] else { panic!("{:?}", segments(&fs)) };
     for (path, page) in [(first, 0), (first, 3), (newest, 0), (newest, 3)] {
-        let story = format!("page {page} of {}", path.display());
+        let context = format!("page {page} of {}", path.display());
         let damaged = copy(&fs);
         damaged.fail_reads(path, page * PAGE..page * PAGE + 1);
         let damaged = copy(&damaged);
         let before = damaged.content(path).expect("it exists");
         let start = damaged.operations();
-        let lost = inspect(&damaged).unwrap_or_else(|error| panic!("{story}: {error}"));
-        assert!(lost.iter().all(|lost| lost.cause.contains("read")), "{story}: {lost:?}");
-        repair(&damaged, &story);
+        let lost = inspect(&damaged).unwrap_or_else(|error| panic!("{context}: {error}"));
+        assert!(lost.iter().all(|lost| lost.cause.contains("read")), "{context}: {lost:?}");
+        repair(&damaged, &context);
         for count in start..damaged.operations() {
             let crashed = damaged.after(count).crashed(|_| Keep::Nothing);
-            let story = format!("{story}, after {count}");
-            repair(&crashed, &story);
+            let context = format!("{context}, after {count}");
+            repair(&crashed, &context);
             let fillers = assert_whole(&crashed, &frames);
-            // Without its header nothing of a segment proves itself.
-            assert!(fillers > 0 && (page == 0 || fillers <= 6), "{story}: {fillers} fillers");
-            assert!(quarantined(&crashed).contains(&before), "{story}: not kept");
+            // If the segment header is lost, none of the segment's frames can be verified.
+            assert!(fillers > 0 && (page == 0 || fillers <= 6), "{context}: {fillers} fillers");
+            assert!(quarantined(&crashed).contains(&before), "{context}: not quarantined");
         }
     }
 }
@@ -370,7 +373,7 @@ fn pages_that_cannot_be_read_cost_their_own_frames_and_no_offset() {
 const HEADER: usize = 64;
 
 #[test]
-fn damage_beside_an_epoch_mark_takes_nothing_behind_it() {
+fn corruption_near_an_epoch_mark_does_not_lose_later_frames() {
     let fs = MemoryFileSystem::default();
     let (store, log) = open_large(&fs);
     append_range(&log, 0..3, 1, 100);
@@ -382,7 +385,7 @@ fn damage_beside_an_epoch_mark_takes_nothing_behind_it() {
     drop((store, log));
     let path = segments(&fs).pop().expect("there is a segment");
     let mark = 512 + 3 * (HEADER + 100);
-    // Of the mark itself, its nonce and what the next frame continues are needed.
+    // Only the mark's nonce and chain value are needed to resume.
     for (range, lost) in [(mark - HEADER - 100..mark, 1), (mark - 1..mark, 1), (mark + 16..mark + 56, 0)] {
         let damaged = copy(&fs);
         for at in range.clone() {
@@ -395,7 +398,7 @@ fn damage_beside_an_epoch_mark_takes_nothing_behind_it() {
 }
 
 #[test]
-fn frames_of_an_earlier_run_behind_the_end_stay_dead() {
+fn repair_does_not_revive_stale_frames_from_an_earlier_run() {
     const FRAME: usize = HEADER + 200;
     let fs = MemoryFileSystem::default();
     let (store, log) = open_large(&fs);
@@ -417,12 +420,12 @@ fn frames_of_an_earlier_run_behind_the_end_stay_dead() {
         file.write_all_at(&before[stale..stale + FRAME], stale as u64).expect("write");
         file.sync().expect("sync");
         if sealed {
-            // Rolls by its size.
+            // These frames exceed the segment size and force a roll.
             let (_store, log) = open(&fs).expect("open");
             append_range(&log, 5..7, 3, 1400);
         }
         let frames = read_all(&open_large(&copy(&fs)).1);
-        // The last frame of the earlier run, and the mark behind it.
+        // Zero the last frame of the earlier run and the epoch mark after it.
         blank(&fs, &path, 512 + FRAME..512 + 2 * FRAME + HEADER);
         repair(&fs, "frames of an earlier run");
         assert_eq!(assert_whole(&fs, &frames), 4, "sealed {sealed}");
@@ -430,7 +433,7 @@ fn frames_of_an_earlier_run_behind_the_end_stay_dead() {
 }
 
 #[test]
-fn a_damaged_epoch_mark_behind_the_last_frame_costs_nothing() {
+fn corrupt_trailing_epoch_mark_loses_no_frames() {
     let fs = MemoryFileSystem::default();
     let (store, log) = open(&fs).expect("open");
     append_range(&log, 0..1, 1, 512 - 2 * HEADER);
@@ -443,7 +446,7 @@ fn a_damaged_epoch_mark_behind_the_last_frame_costs_nothing() {
     while fs.after(count).content(&path).is_ok_and(|content| content.len() <= 1024) {
         count += 1;
     }
-    // The mark was written, and the frame behind it was not.
+    // Crash after the mark is written but before the following frame is.
     let fs = fs.after(count).crashed(|_| Keep::All);
     fs.cut(&path, 1024);
     let (store, log) = open(&fs).expect("open after the crash");

@@ -1,4 +1,4 @@
-//! Looking frames up by key finds all that a reading of the whole log finds, whatever became of the index files.
+//! Tests that key lookups find the same frames as a full scan, regardless of the state of the index files.
 use std::{
     collections::BTreeSet,
     io::{self, ErrorKind},
@@ -24,7 +24,7 @@ use crate::{
 };
 
 const DEADLINE: Duration = Duration::from_secs(20);
-/// Every fiftieth frame has it.
+/// A key that every fiftieth frame has.
 const RARE: IndexKey = IndexKey(7777);
 pub(crate) const KEYS: IndexKeys = IndexKeys { version: 1, keys_of };
 
@@ -64,7 +64,7 @@ fn indexes(frames: &[Frame]) -> Vec<u64> {
     frames.iter().map(|frame| frame.header.position.index).collect()
 }
 
-/// All frames that a lookup of `key` gives, forwards.
+/// Returns all frames found by a forward lookup of `key`.
 fn forwards(log: &Log, key: IndexKey, from: u64, bytes_max: u64) -> Vec<Frame> {
     let (mut next, mut found) = (from, Vec::new());
     while let Some(part) = log.read_keyed(key, next..u64::MAX, bytes_max).expect("read") {
@@ -92,7 +92,7 @@ fn backwards(log: &Log, key: IndexKey) -> Vec<Frame> {
     found
 }
 
-/// What lookups find is what a reading of the whole log finds.
+/// Checks that lookups find the same frames as a full scan.
 fn check(log: &Log) {
     let all = read_all(log);
     let first = all.first().map_or(u64::MAX, |frame| frame.header.position.index);
@@ -100,7 +100,7 @@ fn check(log: &Log) {
         let expected: Vec<&Frame> = all.iter().filter(|frame| has(frame, key)).collect();
         for found in [forwards(log, key, first, 0), forwards(log, key, first, u64::MAX), backwards(log, key)]
         {
-            assert!(found.is_sorted_by_key(|frame| frame.header.position.index), "each once, in order");
+            assert!(found.is_sorted_by_key(|frame| frame.header.position.index), "frames are in order");
             assert_eq!(indexes(&found).len(), indexes(&found).iter().collect::<BTreeSet<_>>().len());
             let carrying: Vec<&Frame> = found.iter().filter(|frame| has(frame, key)).collect();
             assert_eq!(carrying, expected, "key {key:?}");
@@ -114,7 +114,7 @@ fn check(log: &Log) {
     }
 }
 
-/// In sealed segments nothing else is read from disk than what carries the key.
+/// Checks that lookups in sealed segments read only matching frames from disk.
 fn check_exact(log: &Log) {
     let sealed = log.segments().iter().rfind(|span| span.sealed).map_or(0, |span| span.last.index + 1);
     let first = log.segments().first().map_or(0, |span| span.first_index);
@@ -122,7 +122,7 @@ fn check_exact(log: &Log) {
     let cached = (first..sealed).find(|index| log.read_cached(*index, index + 1, 0).is_some());
     let sealed = cached.unwrap_or(sealed);
     let keys = [3, 101, 7777, 9].map(IndexKey);
-    // Damage is noticed at the first look.
+    // The first lookup detects any corruption and triggers a rebuild.
     for key in keys {
         forwards(log, key, first, u64::MAX);
     }
@@ -162,7 +162,7 @@ enum Event {
     Close,
     Kill,
     PowerLoss(u64),
-    /// Of the index file with this number, modulo their number.
+    /// The first field selects an index file, modulo the number of files.
     Flip(usize, u64),
     Remove(usize),
     Shorten(usize, u64),
@@ -184,18 +184,18 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// Harms an index file; open ones are found damaged later, or never.
-fn harm(fs: &MemoryFileSystem, event: &Event) {
+/// Corrupts or removes an index file. If the file is already open, this may be detected later or not at all.
+fn damage_index(fs: &MemoryFileSystem, event: &Event) {
     let (Event::Flip(number, _) | Event::Remove(number) | Event::Shorten(number, _)) = *event else { return };
     let files = index_files(fs);
     let Some(path) = number.checked_rem(files.len()).map(|at| &files[at]) else { return };
-    let harmed = match *event {
+    let damaged = match *event {
         Event::Flip(_, at) => flip(fs, path, at),
         Event::Shorten(_, bytes) => shorten(fs, path, bytes),
         _ => fs.remove(path),
     };
-    // The builder may have removed the file since, as damaged or with its segment.
-    if let Err(error) = harmed {
+    // The builder may have just removed the file, because it was corrupt or its segment was freed.
+    if let Err(error) = damaged {
         assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
     }
 }
@@ -214,7 +214,7 @@ fn run(events: &[Event], options: &StoreOptions) {
                 check(&log);
                 check_exact(&log);
             }
-            Event::Flip(..) | Event::Remove(_) | Event::Shorten(..) => harm(&fs, event),
+            Event::Flip(..) | Event::Remove(_) | Event::Shorten(..) => damage_index(&fs, event),
             Event::Close => store.close(),
             Event::Kill => {}
             Event::PowerLoss(bits) => fs = after_power_loss(&fs, *bits),
@@ -243,7 +243,7 @@ proptest! {
 }
 
 #[test]
-fn lookups_are_right_in_every_crash_state() {
+fn lookups_are_correct_in_every_crash_state() {
     let fs = MemoryFileSystem::default();
     let (store, log) = open_indexed(&fs);
     let mut model = Model::of(&log, 1);
@@ -262,7 +262,7 @@ fn lookups_are_right_in_every_crash_state() {
             unsynced += 1;
             Keep::All
         });
-        // One in eleven of the ways in which writes are kept, lost and torn.
+        // Sample one in eleven crash variants.
         for keep in variants(unsynced).iter().step_by(11) {
             let mut number = 0;
             let crashed = at.crashed(|_| {
@@ -280,7 +280,7 @@ fn lookups_are_right_in_every_crash_state() {
 }
 
 #[test]
-fn an_index_is_written_when_a_segment_is_sealed_and_goes_with_it() {
+fn index_is_written_on_seal_and_removed_with_its_segment() {
     let fs = MemoryFileSystem::default();
     let (store, log) = open_indexed(&fs);
     append_range(&log, 1..60, 1, 300);
@@ -291,7 +291,7 @@ fn an_index_is_written_when_a_segment_is_sealed_and_goes_with_it() {
     wait(|done| log.purge(purged, spans[3].end_offset, done)).expect("purge");
     store.close();
     assert_eq!(index_files(&fs).len(), spans.len() - 1 - 4);
-    // What a crash may leave of a freed segment goes at the next start.
+    // An orphaned index file left by a crash is removed at the next startup.
     let orphan = Path::new(DIR).join("logs").join(LOG).join("0000000000000001.keys");
     fs.create(&orphan).expect("create");
     drop((store, log));
@@ -302,7 +302,7 @@ fn an_index_is_written_when_a_segment_is_sealed_and_goes_with_it() {
 }
 
 #[test]
-fn every_flipped_byte_of_an_index_is_noticed_and_mended() {
+fn every_flipped_index_byte_is_detected_and_repaired() {
     let fs = MemoryFileSystem::default();
     let (store, log) = open_indexed(&fs);
     append_range(&log, 1..40, 1, 300);
@@ -323,13 +323,13 @@ fn every_flipped_byte_of_an_index_is_noticed_and_mended() {
         settle(&log);
         check(&log);
         check_exact(&log);
-        assert!(content() == whole, "byte {at} was not mended");
+        assert!(content() == whole, "byte {at} was not repaired");
     }
 }
 
-/// The builder has found a file whole, and does not know yet that a lookup has removed the file as damaged.
+/// Covers the race in which the builder considers a file valid after a lookup has removed it as corrupt.
 #[test]
-fn a_file_that_a_lookup_discards_while_the_builder_checks_the_file_is_built_again() {
+fn index_discarded_while_the_builder_checks_it_is_rebuilt() {
     let memory = MemoryFileSystem::default();
     let (store, log) = open_indexed(&memory);
     append_range(&log, 1..40, 1, 300);
@@ -339,7 +339,7 @@ fn a_file_that_a_lookup_discards_while_the_builder_checks_the_file_is_built_agai
     // The builder begins with the newest file.
     let path = index_files(&memory).pop().expect("index files");
     let whole = memory.content(&path).expect("index");
-    // The last block of postings, which the builder does not read.
+    // Corrupt the last block of postings, which the builder does not read.
     flip(&memory, &path, whole.len() as u64 - 1).expect("flip");
     let fs = WatchedFileSystem::of(&memory);
     let hold = fs.hold(|call| call.is(INDEXER, CallKind::Open));
@@ -351,10 +351,10 @@ fn a_file_that_a_lookup_discards_while_the_builder_checks_the_file_is_built_agai
     assert!(memory.content(&path).is_err(), "the lookups removed the damaged file");
     drop(hold);
     settle(&log);
-    assert!(memory.content(&path).is_ok_and(|content| content == whole), "the file was not built again");
+    assert!(memory.content(&path).is_ok_and(|content| content == whole), "the file was not rebuilt");
 }
 
-/// What this version writes is what the file beside this says. A difference is a change of format.
+/// The current code must write exactly the golden file. Any difference is a format change.
 #[test]
 fn the_format_of_an_index_has_not_changed() {
     let fs = MemoryFileSystem::default();
@@ -370,30 +370,30 @@ fn the_format_of_an_index_has_not_changed() {
 }
 
 #[test]
-fn a_segment_without_an_index_is_read_whole() {
+fn segment_without_an_index_is_scanned() {
     let fs = MemoryFileSystem::default();
     let (_store, log) = open(&fs).expect("open");
     append_range(&log, 1..60, 1, 300);
-    // Nobody said how to key: lookups read everything.
+    // Indexing has not been started, so lookups return every frame.
     assert_eq!(indexes(&forwards(&log, RARE, 1, u64::MAX)), (1..60).collect::<Vec<_>>());
     assert_eq!(indexes(&backwards(&log, RARE)), (1..60).collect::<Vec<_>>());
     log.start_index(KEYS).expect("a thread");
     settle(&log);
-    let sealed = log.segments().iter().rfind(|span| span.sealed).expect("sealed ones").last.index;
+    let sealed = log.segments().iter().rfind(|span| span.sealed).expect("a sealed segment").last.index;
     let found = indexes(&forwards(&log, RARE, 1, u64::MAX));
     let expected: Vec<u64> = (1..=sealed).filter(|index| *index == 50 || index % 40 == 13).collect();
     assert_eq!(found.into_iter().filter(|index| *index <= sealed).collect::<Vec<_>>(), expected);
 }
 
 #[test]
-fn an_index_of_other_keys_is_not_used() {
+fn index_with_another_key_version_is_not_used() {
     fn none(_: &Frame, _: &mut Vec<IndexKey>) {}
     let fs = MemoryFileSystem::default();
     let (store, log) = open(&fs).expect("open");
     log.start_index(IndexKeys { version: 2, keys_of: none }).expect("a thread");
     append_range(&log, 1..60, 1, 300);
     settle(&log);
-    let sealed = log.segments().iter().rfind(|span| span.sealed).expect("sealed ones").last.index;
+    let sealed = log.segments().iter().rfind(|span| span.sealed).expect("a sealed segment").last.index;
     let found = indexes(&forwards(&log, IndexKey(0), 1, u64::MAX));
     assert!(found.iter().all(|index| *index > sealed), "{found:?} carry no key");
     store.close();
@@ -404,7 +404,7 @@ fn an_index_of_other_keys_is_not_used() {
     check_exact(&log);
 }
 
-/// On a disk that takes no index, everything else goes on.
+/// The log and its lookups keep working if an index file cannot be written.
 #[test]
 fn a_failing_index_leaves_the_log_usable() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -417,7 +417,7 @@ fn a_failing_index_leaves_the_log_usable() {
     )
     .expect("open");
     let log = store.open_log(LOG, REPLICA, roll()).expect("open log");
-    // A directory stands where the first segment's index would be written.
+    // Block the first segment's temporary index file with a directory.
     let dir = directory.path().join("logs").join(LOG);
     std::fs::create_dir(dir.join("0000000000000001.keys.new")).expect("a directory");
     log.start_index(KEYS).expect("a thread");
@@ -438,16 +438,16 @@ fn lookups_use_the_draft_of_the_newest_segment() {
         append(&log, batch).expect("append");
     }
     let deadline = Instant::now() + DEADLINE;
-    // The last piece of less than a megabyte is not drafted yet.
+    // The draft lags behind the log by up to 1 MiB.
     while forwards(&log, RARE, 1, u64::MAX).len() > 1500 {
-        assert!(Instant::now() < deadline, "the newest segment is not drafted");
+        assert!(Instant::now() < deadline, "timed out waiting for the newest segment's draft");
     }
     assert_eq!(log.segments().len(), 1);
     check(&log);
 }
 
 #[test]
-fn drafts_of_all_logs_share_one_budget_and_the_largest_go_first() {
+fn drafts_share_one_budget_and_the_largest_is_evicted_first() {
     // Drafts of about 390, 200 and 2 KiB.
     for (budget, is_drafted) in [(1 << 20, [true, true, true]), (450_000, [false, true, true])] {
         let fs = MemoryFileSystem::default();
@@ -461,10 +461,10 @@ fn drafts_of_all_logs_share_one_budget_and_the_largest_go_first() {
             log
         });
         let covers = |log: &Log| log.peek(RARE, 1..2).expect("peek").is_some();
-        // The builder goes through the logs in their order, so with the last one all are drafted as far as they can be.
+        // The builder processes the logs in order, so all of them are done once the last one is indexed.
         let deadline = Instant::now() + DEADLINE;
         while !covers(&logs[2]) {
-            assert!(Instant::now() < deadline, "the last log is not drafted");
+            assert!(Instant::now() < deadline, "timed out waiting for the last log's draft");
             std::thread::yield_now();
         }
         assert!(logs.iter().all(|log| log.read_cached(1, 2, 0).is_none()), "frames are read from disk");

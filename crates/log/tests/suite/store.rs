@@ -1,4 +1,4 @@
-//! The data directory: one holder, one identity, known formats, whole small files, spare segments.
+//! Tests for the data directory: locking, identity, format versions, small files and spare segments.
 use std::{
     path::{Path, PathBuf},
     sync::{Arc, Mutex, mpsc},
@@ -14,8 +14,8 @@ use fanfare_log::{
 
 use crate::{
     support::{
-        DIR, LOG, REPLICA, SEGMENT_BYTES, append, append_range, frame, open, open_store, open_with, options,
-        read_all, roll, timeless, wait,
+        DIR, LOG, REPLICA, SEGMENT_BYTES, append, append_range, frame, frozen_clock, open, open_store,
+        open_with, options, read_all, roll, wait,
     },
     watched::{CallKind, FLUSHER, WatchedFileSystem},
 };
@@ -29,7 +29,7 @@ fn open_on_disk(dir: &Path) -> Result<Store, OpenError> {
 }
 
 #[test]
-fn a_directory_in_use_is_refused_by_name_until_it_is_released() {
+fn locked_directory_is_rejected_until_it_is_released() {
     let fs = MemoryFileSystem::default();
     let first = open_store(&fs).expect("open");
     let error = open_store(&fs).map(|_| ()).expect_err("locked");
@@ -39,7 +39,7 @@ fn a_directory_in_use_is_refused_by_name_until_it_is_released() {
 }
 
 #[test]
-fn the_same_holds_on_the_real_disk() {
+fn store_works_on_a_real_disk() {
     let temporary = tempfile::tempdir().expect("temporary directory");
     let dir = temporary.path().join("data");
     let store = open_on_disk(&dir).expect("open");
@@ -70,7 +70,7 @@ fn a_directory_in_another_format_is_rejected_without_modification() {
     let content = fs.content(path).expect("identity");
     for version in [1_u32, 2, 4] {
         let other = fs.after(fs.operations());
-        // Behind the magic and the format of the file stands the version, and its checksum behind the length.
+        // Patch the content version (bytes 12 to 15) and recompute the checksum (bytes 24 to 27).
         let mut sealed = content.clone();
         sealed[12..16].copy_from_slice(&version.to_le_bytes());
         let checksum = crc32fast::hash(&[&sealed[..24], &sealed[28..]].concat());
@@ -93,7 +93,7 @@ fn a_directory_in_another_format_is_rejected_without_modification() {
 }
 
 #[test]
-fn formats_of_a_newer_version_are_refused() {
+fn newer_format_versions_are_rejected() {
     let fs = MemoryFileSystem::default();
     let (store, log) = open(&fs).expect("open");
     append_range(&log, 1..4, 1, 50);
@@ -101,7 +101,7 @@ fn formats_of_a_newer_version_are_refused() {
     store.close();
     drop((store, log));
     let segment = files(&fs, "seg").remove(0);
-    // Version 1 of the segments, 2 of the others.
+    // Segments have format version 1 and the journal has version 2. Each mask changes the version to 3.
     for (path, mask) in [(segment.as_path(), 2), (Path::new("/data/journal"), 1)] {
         let newer = fs.after(fs.operations());
         newer.flip(path, 8, mask);
@@ -114,7 +114,7 @@ fn formats_of_a_newer_version_are_refused() {
 }
 
 #[test]
-fn a_directory_that_lost_its_identity_is_refused() {
+fn directory_without_its_identity_is_rejected() {
     let fs = MemoryFileSystem::default();
     drop(open(&fs).expect("open"));
     fanfare_log::FileSystem::remove(&fs, Path::new("/data/identity")).expect("remove");
@@ -132,7 +132,7 @@ fn a_log_belongs_to_one_replica() {
 }
 
 #[test]
-fn a_small_file_is_replaced_whole_and_damage_is_told() {
+fn small_file_is_replaced_and_corruption_is_detected() {
     let fs = MemoryFileSystem::default();
     let store = open_store(&fs).expect("open");
     assert_eq!(store.load_file("checkpoint").expect("load"), None);
@@ -149,18 +149,18 @@ fn a_small_file_is_replaced_whole_and_damage_is_told() {
     }
 }
 
-/// Four frames leave too little room for a fifth.
+/// The number of frames that fit in a segment.
 const FULL: u64 = 4;
 
 #[test]
-fn the_next_segment_is_there_before_it_is_needed_and_costs_the_flusher_no_sync_of_its_own() {
+fn next_segment_is_preallocated_and_needs_no_extra_sync() {
     let fs = WatchedFileSystem::default();
-    let store = fs.open_store(&timeless(), options());
+    let store = fs.open_store(&frozen_clock(), options());
     let log = store.open_log(LOG, REPLICA, roll()).expect("open log");
     append_range(&log, 1..1 + FULL, 1, 300);
     let deadline = Instant::now() + Duration::from_secs(20);
     while files(&fs.memory, "seg").len() < 2 {
-        assert!(Instant::now() < deadline, "no segment was made");
+        assert!(Instant::now() < deadline, "no segment was preallocated");
         thread::yield_now();
     }
     fs.take_calls(FLUSHER);
@@ -172,7 +172,7 @@ fn the_next_segment_is_there_before_it_is_needed_and_costs_the_flusher_no_sync_o
 }
 
 #[test]
-fn a_segment_that_was_never_begun_is_no_damage_and_is_made_again() {
+fn unused_preallocated_segment_is_removed_and_recreated() {
     for fill_pool in [false, true] {
         let fs = MemoryFileSystem::default();
         let (store, log) = open(&fs).expect("open");
@@ -185,7 +185,7 @@ fn a_segment_that_was_never_begun_is_no_damage_and_is_made_again() {
         drop((store, log));
         assert_eq!(files(&fs, "seg").len(), 2);
         let crashed = fs.crashed(|_| Keep::Nothing);
-        assert_eq!(files(&crashed, "seg").len(), 2, "its name is durable");
+        assert_eq!(files(&crashed, "seg").len(), 2, "the directory entry is durable");
         let (store, log) = open(&crashed).expect("reopen");
         assert_eq!(files(&crashed, "seg").len(), 1);
         assert_eq!((log.bounds(), read_all(&log)), before);
@@ -209,7 +209,7 @@ fn after_close_everything_fails_and_nothing_hangs() {
 }
 
 #[test]
-fn logs_of_one_round_are_called_back_in_the_order_of_submission() {
+fn callbacks_run_in_submission_order_across_logs() {
     let fs = MemoryFileSystem::default();
     let store = open_store(&fs).expect("open");
     let logs: Vec<_> = (0..5)
@@ -233,50 +233,53 @@ fn logs_of_one_round_are_called_back_in_the_order_of_submission() {
 }
 
 #[test]
-fn room_is_given_as_soon_as_less_than_the_limit_is_under_way_and_nobody_is_parked_meanwhile() {
+fn capacity_callback_fires_below_the_queue_limit_without_blocking() {
     let fs = MemoryFileSystem::default();
     let store = open_with(&fs, StoreOptions { queue_bytes_max: 500, ..options() }).expect("open");
     let log = store.open_log(LOG, REPLICA, roll()).expect("log");
-    let (go_on, held) = mpsc::sync_channel(1);
-    log.append(vec![frame(1, 1, 600)], Box::new(move |_| held.recv().expect("the test goes on")));
+    let (resume, held) = mpsc::sync_channel(1);
+    log.append(
+        vec![frame(1, 1, 600)],
+        Box::new(move |_| held.recv().expect("the test releases the callback")),
+    );
     log.append(vec![frame(2, 1, 600)], Box::new(|result| result.expect("append")));
-    let (told, room) = mpsc::sync_channel(2);
-    let tell = told.clone();
-    log.when_room(Box::new(move || tell.send("room").expect("the test waits")));
-    assert!(room.try_recv().is_err(), "too much is under way");
-    go_on.send(()).expect("the callback waits");
-    assert_eq!(room.recv(), Ok("room"));
+    let (sender, capacity) = mpsc::sync_channel(2);
+    let notify = sender.clone();
+    log.when_room(Box::new(move || notify.send("capacity").expect("the test is still waiting")));
+    assert!(capacity.try_recv().is_err(), "the queue is over its limit");
+    resume.send(()).expect("the callback waits");
+    assert_eq!(capacity.recv(), Ok("capacity"));
     wait(|done| log.save_vote(vec![1], done)).expect("vote");
-    let (tell, again) = (told.clone(), log.clone());
+    let (notify, again) = (sender.clone(), log.clone());
     wait(|done| {
         log.append(
             vec![frame(3, 1, 600)],
             Box::new(move |_| {
-                // More than the limit is still counted, and the flusher must not wait for itself.
-                again.when_room(Box::new(move || tell.send("later").expect("the test waits")));
+                // The queue is still over its limit here, and the flusher must not deadlock by waiting for itself.
+                again.when_room(Box::new(move || notify.send("later").expect("the test is still waiting")));
                 again.append(vec![frame(4, 1, 600)], done);
             }),
         );
     })
     .expect("append");
-    assert_eq!(room.recv(), Ok("later"));
+    assert_eq!(capacity.recv(), Ok("later"));
     assert_eq!(log.bounds().synced_index, 4);
 }
 
 #[test]
-fn a_closed_store_lets_nobody_wait_for_room() {
+fn closing_the_store_wakes_callers_waiting_for_capacity() {
     let fs = MemoryFileSystem::default();
     let store = open_with(&fs, StoreOptions { queue_bytes_max: 0, ..options() }).expect("open");
     let log = store.open_log(LOG, REPLICA, roll()).expect("log");
-    let (told, room) = mpsc::sync_channel(1);
-    log.when_room(Box::new(move || told.send(()).expect("the test waits")));
-    assert!(room.try_recv().is_err());
+    let (sender, capacity) = mpsc::sync_channel(1);
+    log.when_room(Box::new(move || sender.send(()).expect("the test is still waiting")));
+    assert!(capacity.try_recv().is_err());
     store.close();
-    assert_eq!(room.recv(), Ok(()));
+    assert_eq!(capacity.recv(), Ok(()));
 }
 
 #[test]
-fn memory_holds_the_newest_frames_within_its_budget() {
+fn cache_holds_the_newest_frames_within_its_budget() {
     let fs = MemoryFileSystem::default();
     let store = open_with(&fs, StoreOptions { cache_bytes: 5000, ..options() }).expect("open");
     let log = store.open_log(LOG, REPLICA, roll()).expect("log");
@@ -293,7 +296,7 @@ fn memory_holds_the_newest_frames_within_its_budget() {
 }
 
 #[test]
-fn a_read_gives_at_least_one_frame_and_then_keeps_to_its_limit() {
+fn read_returns_at_least_one_frame_and_respects_the_byte_limit() {
     for cache_bytes in [0, 1 << 20] {
         let fs = MemoryFileSystem::default();
         let store = open_with(&fs, StoreOptions { cache_bytes, ..options() }).expect("open");
@@ -307,7 +310,7 @@ fn a_read_gives_at_least_one_frame_and_then_keeps_to_its_limit() {
 }
 
 #[test]
-fn a_segment_ends_by_age_only_if_it_holds_events() {
+fn segment_rolls_by_age_only_if_it_contains_events() {
     let by_age = RollPolicy { segment_bytes: SEGMENT_BYTES, age_ms: 1000 };
     let timed = |index, count, time_ms| NewFrame { count, time_ms, ..frame(index, 1, 10) };
     let fs = MemoryFileSystem::default();
@@ -355,7 +358,7 @@ fn spare_segments_are_used_refilled_by_purges_and_kept_across_restarts() {
 }
 
 #[test]
-fn indexes_of_segments_that_are_gone_are_removed_at_the_next_start() {
+fn orphaned_indexes_are_removed_at_startup() {
     let fs = MemoryFileSystem::default();
     let (store, log) = open(&fs).expect("open");
     append_range(&log, 1..40, 1, 150);

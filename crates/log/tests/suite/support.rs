@@ -1,4 +1,4 @@
-//! A store on tiny segments in memory, driven without waiting for more than is asked.
+//! Test helpers for a store with tiny segments on an in-memory file system.
 use std::{
     path::Path,
     sync::{
@@ -21,8 +21,8 @@ pub(crate) const DIR: &str = "/data";
 pub(crate) const SEGMENT_BYTES: u64 = 2048;
 pub(crate) const LOG: &str = "events-0";
 pub(crate) const REPLICA: u64 = 7;
-/// A request that waits longer is taken for one that is never answered.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
+/// The timeout after which a request is considered to hang.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn options() -> StoreOptions {
     StoreOptions {
@@ -44,7 +44,7 @@ pub(crate) fn any_options() -> impl Strategy<Value = StoreOptions> {
     })
 }
 
-/// The bits say what is kept of the writes that no sync has covered.
+/// Simulates a power loss. `bits` selects which unsynced writes survive.
 pub(crate) fn after_power_loss(fs: &MemoryFileSystem, mut bits: u64) -> MemoryFileSystem {
     fs.crashed(|_| {
         bits = bits.rotate_left(1);
@@ -72,12 +72,12 @@ pub(crate) fn open_in(
     Store::open(environment, Arc::new(fs.clone()), Path::new(DIR), options, Box::new(|_| {}))
 }
 
-/// The machine with a clock that stands still.
-pub(crate) fn timeless() -> Environment {
+/// Returns the system environment with a frozen clock.
+pub(crate) fn frozen_clock() -> Environment {
     Environment::system().with_clock(Arc::new(ManualClock::default()))
 }
 
-/// The splitmix64 sequence: the same in every run, and no number twice.
+/// The splitmix64 sequence, which is deterministic and never repeats a number.
 #[derive(Default)]
 pub(crate) struct NumberSequence(AtomicU64);
 
@@ -99,7 +99,7 @@ pub(crate) fn open(fs: &MemoryFileSystem) -> Result<(Store, Log), OpenError> {
     Ok((store, log))
 }
 
-/// A frame whose content follows from its index and `term`.
+/// Returns a frame whose contents are derived from `index` and `term`.
 pub(crate) fn frame(index: u64, term: u64, payload_bytes: usize) -> NewFrame {
     let byte = |at: u64| (index * 31 + term * 7 + at).to_le_bytes()[0];
     let content: Vec<u8> = (0..payload_bytes as u64).map(byte).collect();
@@ -113,11 +113,11 @@ pub(crate) fn frame(index: u64, term: u64, payload_bytes: usize) -> NewFrame {
     }
 }
 
-/// Makes a request and waits until it is durable.
+/// Submits a request and waits until it is durable.
 pub(crate) fn wait(request: impl FnOnce(OnDurable)) -> Result<(), Fatal> {
     let (sender, receiver) = mpsc::sync_channel(1);
-    request(Box::new(move |result| sender.send(result).expect("the test waits")));
-    receiver.recv_timeout(ANSWERED_WITHIN).expect("every request is answered")
+    request(Box::new(move |result| sender.send(result).expect("the test is still waiting")));
+    receiver.recv_timeout(REQUEST_TIMEOUT).expect("every request completes")
 }
 
 pub(crate) fn append(log: &Log, frames: Vec<NewFrame>) -> Result<(), Fatal> {

@@ -1,4 +1,4 @@
-//! A file system in memory that knows which worker calls it, and holds chosen calls until the test goes on.
+//! An in-memory file system that records which worker makes each call and can block selected calls.
 use std::{
     io::{self, IoSlice},
     ops::Range,
@@ -30,10 +30,10 @@ pub(crate) enum CallKind {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Call {
-    /// Name of the thread.
+    /// The name of the calling thread.
     pub(crate) worker: String,
     pub(crate) kind: CallKind,
-    /// Path at which the file was opened or made.
+    /// The path at which the file was opened or created.
     pub(crate) path: PathBuf,
     pub(crate) bytes: usize,
 }
@@ -43,7 +43,7 @@ impl Call {
         self.worker == worker && self.kind == kind
     }
 
-    /// True for the call that takes a segment file out of its log.
+    /// Returns whether the call removes a segment file from its log.
     pub(crate) fn frees_segment(&self) -> bool {
         let takes = matches!(self.kind, CallKind::Rename | CallKind::Remove);
         takes && self.path.extension().is_some_and(|found| found == "seg")
@@ -66,7 +66,7 @@ struct Watch {
 }
 
 impl Watch {
-    /// Notes a call that has taken effect, and returns when the call is not held any more.
+    /// Records a completed call, and blocks while it is being held.
     fn note(&self, kind: CallKind, path: &Path, bytes: usize) {
         let worker = thread::current().name().unwrap_or_default().to_owned();
         let call = Call { worker, kind, path: path.to_owned(), bytes };
@@ -107,7 +107,7 @@ impl WatchedFileSystem {
             .expect("open")
     }
 
-    /// From now on the `chosen` calls take effect, but do not return before the result is dropped.
+    /// Makes calls that match `chosen` block, after taking effect, until the returned guard is dropped.
     pub(crate) fn hold(&self, chosen: Chosen) -> Hold {
         self.watch.state.lock().expect("no panic").held = Some(chosen);
         Hold(self.watch.clone())
@@ -120,10 +120,10 @@ impl WatchedFileSystem {
             .changed
             .wait_timeout_while(state, DEADLINE, |state| state.holding == 0)
             .expect("no panic");
-        assert!(state.holding > 0, "no chosen call was made");
+        assert!(state.holding > 0, "timed out waiting for a matching call");
     }
 
-    /// The calls of `worker` since the last call of this.
+    /// Removes and returns the calls recorded for `worker`.
     pub(crate) fn take_calls(&self, worker: &str) -> Vec<Call> {
         let mut state = self.watch.state.lock().expect("no panic");
         state.calls.extract_if(.., |call| call.worker == worker).collect()

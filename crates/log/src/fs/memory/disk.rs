@@ -1,5 +1,6 @@
-//! The state behind a `MemoryFileSystem`: visible content, durable content, and changes that no sync has covered.
-//! Every change is an `Operation`, so that replaying a prefix of them gives each state the files ever had.
+//! The state of a `MemoryFileSystem`: visible contents, durable contents and unsynced changes.
+//!
+//! Every change is recorded as an `Operation`, so any earlier state can be restored by replaying a prefix.
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -17,22 +18,23 @@ const CAPACITY_BYTES: u64 = 1 << 40;
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
-/// Something that no sync has covered yet.
+/// A change that has not been synced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unsynced {
-    /// A creation, removal or renaming, of a file or a directory.
+    /// The creation, removal or renaming of a file or directory.
     Name,
     Write {
         bytes: usize,
     },
 }
 
-/// The part of an unsynced change that a crash keeps.
+/// How much of an unsynced change survives a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
     All,
     Nothing,
-    /// The 512-byte sectors of a write whose number (from the file's start, modulo 64) is set; a change of names whole.
+    /// A bit mask of the 512-byte sectors that survive, indexed by the sector's number in the file modulo 64. Directory
+    /// changes survive entirely.
     Sectors(u64),
 }
 
@@ -103,7 +105,7 @@ struct Names {
 }
 
 impl Names {
-    /// Removes whatever lies in a directory that is not there.
+    /// Removes the entries that have a missing ancestor directory.
     fn drop_unreachable(&mut self) {
         let dirs = self.dirs.clone();
         let is_reachable =
@@ -113,7 +115,7 @@ impl Names {
     }
 }
 
-/// The directory in which absolute paths begin, or relative ones.
+/// Returns whether `dir` is the root or the working directory.
 fn is_root(dir: &Path) -> bool {
     dir.as_os_str().is_empty() || dir.parent().is_none()
 }
@@ -136,9 +138,9 @@ pub(super) struct Disk {
     pub(super) locks: BTreeSet<PathBuf>,
     pub(super) syncs: u64,
     pub(super) pages: Pages,
-    /// None: more than any test writes.
+    /// `None` means effectively unlimited.
     pub(super) capacity_bytes: Option<u64>,
-    /// None: a call moves all that it is asked for.
+    /// `None` means that a call transfers all requested bytes.
     pub(super) transfer_bytes_max: Option<usize>,
 }
 
@@ -203,7 +205,7 @@ impl Disk {
         &self.content.inodes[number].view
     }
 
-    /// Ranges that were written to the file and not synced since.
+    /// Returns the file's unsynced byte ranges.
     pub(super) fn unsynced(&self, number: usize) -> Vec<Range<u64>> {
         let writes = &self.content.inodes[number].unsynced;
         writes.iter().map(|(at, _, bytes)| *at..*at + bytes.len() as u64).collect()
@@ -227,7 +229,7 @@ impl Disk {
         Ok(names)
     }
 
-    /// Bytes of the files that have a name.
+    /// Returns the total size of all files that have not been unlinked.
     pub(super) fn used_bytes(&self) -> u64 {
         self.content.names.files.values().map(|number| self.view(*number).len() as u64).sum()
     }
@@ -236,8 +238,8 @@ impl Disk {
         self.capacity_bytes.unwrap_or(CAPACITY_BYTES).saturating_sub(self.used_bytes())
     }
 
-    /// An error if the disk has no room for the file up to `end`.
-    pub(super) fn check_room(&self, number: usize, end: u64) -> io::Result<()> {
+    /// Fails with `ENOSPC` if there is not enough space to extend the file to `end`.
+    pub(super) fn check_space(&self, number: usize, end: u64) -> io::Result<()> {
         let growth = end.saturating_sub(self.view(number).len() as u64);
         if self.capacity_bytes.is_some() && growth > self.free_bytes() {
             return Err(io::Error::from_raw_os_error(ENOSPC));
@@ -281,7 +283,7 @@ impl Content {
                     .ancestors()
                     .take_while(|dir| !is_root(dir) && !self.names.dirs.contains(*dir))
                     .collect();
-                // Outermost first, as the system makes them.
+                // Create the outermost directory first, as `create_dir_all` does.
                 while let Some(dir) = missing.pop() {
                     self.change_name(NameChange::SetDir { path: dir.to_owned() });
                 }
@@ -318,7 +320,7 @@ impl Content {
         }
         let mut names = self.durable_names.clone();
         let mut durable: Vec<Vec<u8>> = self.inodes.iter().map(|inode| inode.durable.clone()).collect();
-        // One operation may change several names: a stable sort keeps their order.
+        // One operation can change several entries, so use a stable sort to keep them in order.
         pending.sort_by_key(|(when, _)| *when);
         for (_, change) in pending {
             match change {

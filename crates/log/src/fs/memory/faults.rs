@@ -1,4 +1,4 @@
-//! Faults that a test asks for: each happens once, after a number of calls that pass.
+//! Fault injection. Each fault occurs once, after a given number of successful calls.
 use std::io;
 
 const EIO: i32 = 5;
@@ -20,11 +20,11 @@ impl Failure {
     }
 }
 
-/// Either way nothing becomes durable.
+/// A sync that makes nothing durable.
 #[derive(Clone, Copy)]
 pub(super) enum SyncFault {
     Fail(Failure),
-    /// Succeeds all the same.
+    /// The sync reports success anyway.
     Lie,
 }
 
@@ -83,7 +83,7 @@ impl Faults {
     }
 }
 
-/// The fault, if it is due at this call.
+/// Counts a call and returns the fault if it is now due.
 fn take<T>(pending: &mut Option<Pending<T>>) -> Option<T> {
     match pending {
         Some(Pending { passing, .. }) if *passing > 0 => {

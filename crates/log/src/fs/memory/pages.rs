@@ -1,4 +1,4 @@
-//! Which pages of which files a system would hold in memory. Changes no content; says what access would cost.
+//! A simulated page cache. It only tracks which pages would be cached and does not affect file contents.
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
@@ -6,11 +6,11 @@ use std::{
 
 use crate::fs::PAGE_BYTES;
 
-/// Pages that a system's page cache would hold, and their cost.
+/// Statistics for the simulated page cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PageUse {
     pub cached_bytes: u64,
-    /// Pages that had to be read because a write covered only a part of them.
+    /// The number of pages that had to be read because a write covered only part of them.
     pub read_for_write: u64,
 }
 
@@ -31,7 +31,7 @@ impl Pages {
         self.count += touched(&range).filter(|page| cached.insert(*page)).count() as u64;
     }
 
-    /// `length` is that of the file before the write.
+    /// Records a write. `length` is the file's length before the write.
     pub(super) fn write(&mut self, number: usize, range: Range<u64>, length: u64) {
         let cached = self.cached.entry(number).or_default();
         let partial = |page: &u64| {
@@ -43,7 +43,7 @@ impl Pages {
         self.read(number, range);
     }
 
-    /// Keeps pages that `unsynced` touches, and those that `range` does not cover whole.
+    /// Evicts the pages that lie entirely within `range`, except those that overlap `unsynced`.
     pub(super) fn drop(&mut self, number: usize, range: Range<u64>, unsynced: &[Range<u64>]) {
         let whole = range.start.div_ceil(PAGE_BYTES)..range.end / PAGE_BYTES;
         let dirty: BTreeSet<u64> = unsynced.iter().flat_map(touched).collect();
