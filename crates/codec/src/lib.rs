@@ -1,9 +1,9 @@
-//! One reader and one writer of little-endian fields, with one error: the base of every persisted and replicated
-//! format of ours.
+//! A reader and a writer for little-endian fields, used by all of Fanfare's persisted and replicated formats.
 //!
-//! Texts and byte strings carry their length as `u32` before them. A reader never allocates more than its input holds.
+//! Strings and byte strings are prefixed with their length as a `u32`. A reader never allocates more than its input can
+//! hold.
 
-/// The bytes do not hold what the format says.
+/// The error returned when the input is truncated or does not match the expected format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {0}")]
 pub struct Malformed(
@@ -15,67 +15,51 @@ pub struct Malformed(
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
-    /// Name of the whole, for errors.
+    /// The name of the format, used in errors.
     what: &'static str,
 }
 
 impl<'a> Reader<'a> {
-    /// `what` names the format in errors.
+    /// Creates a reader. `what` names the format in errors.
     #[must_use]
     pub fn new(bytes: &'a [u8], what: &'static str) -> Self {
         Self { rest: bytes, what }
     }
 
-    /// # Errors
-    /// If fewer bytes are left.
+    /// Reads the next `length` bytes. Like all other reads, this fails if the input is too short.
     pub fn bytes(&mut self, length: usize) -> Result<&'a [u8], Malformed> {
         let (taken, rest) = self.rest.split_at_checked(length).ok_or(Malformed(self.what))?;
         self.rest = rest;
         Ok(taken)
     }
 
-    /// # Errors
-    /// If fewer than `N` bytes are left.
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         let (taken, rest) = self.rest.split_first_chunk().ok_or(Malformed(self.what))?;
         self.rest = rest;
         Ok(*taken)
     }
 
-    /// # Errors
-    /// If no byte is left.
     pub fn u8(&mut self) -> Result<u8, Malformed> {
         self.array::<1>().map(|[byte]| byte)
     }
 
-    /// # Errors
-    /// If fewer than 2 bytes are left.
     pub fn u16(&mut self) -> Result<u16, Malformed> {
         self.array().map(u16::from_le_bytes)
     }
 
-    /// # Errors
-    /// If fewer than 4 bytes are left.
     pub fn u32(&mut self) -> Result<u32, Malformed> {
         self.array().map(u32::from_le_bytes)
     }
 
-    /// # Errors
-    /// If fewer than 8 bytes are left.
     pub fn u64(&mut self) -> Result<u64, Malformed> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// # Errors
-    /// If fewer than 16 bytes are left.
     pub fn u128(&mut self) -> Result<u128, Malformed> {
         self.array().map(u128::from_le_bytes)
     }
 
-    /// One byte, 0 or 1.
-    ///
-    /// # Errors
-    /// If there is none, or it is another one.
+    /// Reads one byte, which must be 0 or 1.
     pub fn bool(&mut self) -> Result<bool, Malformed> {
         match self.u8()? {
             0 => Ok(false),
@@ -84,37 +68,28 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A byte string behind its length.
-    ///
-    /// # Errors
-    /// If it is cut short.
+    /// Reads a length-prefixed byte string.
     pub fn byte_string(&mut self) -> Result<&'a [u8], Malformed> {
         let length = self.u32()? as usize;
         self.bytes(length)
     }
 
-    /// A text behind its length.
-    ///
-    /// # Errors
-    /// If it is cut short or not UTF-8.
+    /// Reads a length-prefixed string, which must be valid UTF-8.
     pub fn text(&mut self) -> Result<&'a str, Malformed> {
         std::str::from_utf8(self.byte_string()?).map_err(|_| Malformed(self.what))
     }
 
-    /// A count of items that take at least `item_bytes_min` bytes each, so that a forged count reserves no memory.
+    /// Reads the number of items that follow, each of which occupies at least `item_bytes_min` bytes.
     ///
     /// # Errors
-    /// If what is left cannot hold so many.
+    /// Fails if the remaining input cannot hold that many items, so a forged count cannot cause a large allocation.
     pub fn count(&mut self, item_bytes_min: usize) -> Result<usize, Malformed> {
         let count = self.u32()? as usize;
         let fits = count.checked_mul(item_bytes_min).is_some_and(|bytes| bytes <= self.rest.len());
         if fits { Ok(count) } else { Err(Malformed(self.what)) }
     }
 
-    /// As many items as [`Self::count`] says.
-    ///
-    /// # Errors
-    /// If what is left cannot hold so many, or one of them cannot be read.
+    /// Reads a count with [`Self::count`], followed by that many items.
     pub fn list<T, E: From<Malformed>>(
         &mut self,
         item_bytes_min: usize,
@@ -124,10 +99,7 @@ impl<'a> Reader<'a> {
         (0..count).map(|_| item(self)).collect()
     }
 
-    /// A presence byte, 0 or 1, and the value behind a 1.
-    ///
-    /// # Errors
-    /// If there is no such byte, or the value cannot be read.
+    /// Reads a presence byte (0 or 1), followed by the value if the byte is 1.
     pub fn optional<T, E: From<Malformed>>(
         &mut self,
         value: impl FnOnce(&mut Self) -> Result<T, E>,
@@ -135,7 +107,7 @@ impl<'a> Reader<'a> {
         if self.bool()? { value(self).map(Some) } else { Ok(None) }
     }
 
-    /// Everything that is left.
+    /// Consumes and returns the remaining input.
     pub fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.rest)
     }
@@ -145,8 +117,7 @@ impl<'a> Reader<'a> {
         self.rest.len()
     }
 
-    /// # Errors
-    /// If bytes are left: the format has no room for what an older program would not read.
+    /// Checks that all input has been consumed. Formats do not allow trailing fields that an older binary would ignore.
     pub fn finish(self) -> Result<(), Malformed> {
         if self.rest.is_empty() { Ok(()) } else { Err(Malformed(self.what)) }
     }
@@ -198,31 +169,31 @@ impl Writer {
         self.u8(u8::from(value))
     }
 
-    /// A byte string behind its length.
+    /// Writes a length-prefixed byte string.
     ///
     /// # Panics
-    /// If it is 4 GiB or longer; no message or file of ours is.
+    /// Panics if `bytes` is 4 GiB or longer, which exceeds the size of any Fanfare message or file.
     pub fn byte_string(&mut self, bytes: &[u8]) -> &mut Self {
         self.count(bytes.len()).bytes(bytes)
     }
 
-    /// A text behind its length.
+    /// Writes a length-prefixed string.
     ///
     /// # Panics
-    /// As [`Self::byte_string`].
+    /// Panics if `text` is 4 GiB or longer.
     pub fn text(&mut self, text: &str) -> &mut Self {
         self.byte_string(text.as_bytes())
     }
 
-    /// The count of the items that follow, as `u32`.
+    /// Writes the number of items that follow as a `u32`.
     ///
     /// # Panics
-    /// If there are 2^32 or more.
+    /// Panics if `count` is 2^32 or more.
     pub fn count(&mut self, count: usize) -> &mut Self {
         self.u32(u32::try_from(count).expect("fewer than 2^32 items"))
     }
 
-    /// A presence byte, and the value if there is one.
+    /// Writes a presence byte, followed by the value if there is one.
     pub fn optional<T>(&mut self, value: Option<T>, put: impl FnOnce(&mut Self, T)) -> &mut Self {
         self.bool(value.is_some());
         if let Some(value) = value {
@@ -257,7 +228,7 @@ mod tests {
     use super::{Malformed, Reader, Writer};
 
     #[test]
-    fn fields_come_back_as_written_and_every_cut_is_malformed() {
+    fn fields_round_trip_and_truncated_input_is_malformed() {
         let mut writer = Writer::new();
         writer.u8(1).u16(2).u32(3).u64(4).u128(5).bool(true).text("six").byte_string(&[7]).count(0);
         let put = |out: &mut Writer, value| {
@@ -289,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn only_0_and_1_say_presence() {
+    fn presence_byte_must_be_0_or_1() {
         assert_eq!(Reader::new(&[2, 7], "test").optional(Reader::u8), Err(Malformed("test")));
     }
 

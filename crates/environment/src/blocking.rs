@@ -1,8 +1,8 @@
-//! The seam of work that may block.
+//! An abstraction over blocking work.
 
-/// Runs jobs that may block away from the tasks that wait for them.
+/// Runs blocking jobs without blocking the tasks that await them.
 pub trait BlockingPool: Send + Sync + 'static {
-    /// Runs `job` once, soon. Called inside a tokio runtime.
+    /// Schedules `job` to run once. Must be called inside a tokio runtime.
     fn run(&self, job: Box<dyn FnOnce() + Send>);
 }
 
@@ -11,7 +11,7 @@ pub(crate) struct TokioBlocking;
 
 impl BlockingPool for TokioBlocking {
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        // The job answers through a channel of its own; its handle has nothing to say.
+        // The job returns its result through its own channel, so the join handle is not needed.
         drop(tokio::task::spawn_blocking(job));
     }
 }

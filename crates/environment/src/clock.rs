@@ -1,20 +1,20 @@
-//! The seam of time.
+//! An abstraction over time.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-/// Two clocks: one that people set, and one that only goes forward.
+/// A wall clock and a monotonic clock.
 pub trait Clock: Send + Sync + 'static {
-    /// Milliseconds since 1970, as the machine's wall clock says; may jump either way.
+    /// Returns the wall-clock time in milliseconds since the Unix epoch. It can jump forwards or backwards.
     fn unix_ms(&self) -> u64;
 
-    /// Time since an origin of the clock's own; never goes back.
+    /// Returns the time since an arbitrary origin. It never decreases.
     fn monotonic(&self) -> Duration;
 }
 
-/// The machine's clocks. The origin of `monotonic` is the start.
+/// The system clocks. Monotonic time is measured from the creation of this value.
 pub(crate) struct SystemClock {
     origin: Instant,
 }
@@ -36,7 +36,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// Both clocks as one number of milliseconds, which stands still until a test advances it.
+/// A clock that moves only when a test advances it. Wall-clock time and monotonic time are the same value.
 #[derive(Debug, Default)]
 pub struct ManualClock(AtomicU64);
 

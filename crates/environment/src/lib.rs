@@ -1,9 +1,9 @@
-//! The seams of time, randomness, threads and blocking work.
+//! Abstractions over time, randomness, threads and blocking work.
 //!
-//! Nothing below the composition root starts a thread, reads a clock or draws randomness except through an
-//! [`Environment`] handed to its constructor. [`Environment::system`] is the machine's own;
-//! [`Environment::simulated`] runs everything inside one deterministic tokio runtime. Sleeping and spawning tasks
-//! inside async code go through tokio itself, whose time and scheduler a simulation owns.
+//! Components start threads, read clocks and generate random numbers only through the [`Environment`] passed to their
+//! constructor. [`Environment::system`] uses the operating system, and [`Environment::simulated`] runs everything
+//! inside one deterministic tokio runtime. Async code sleeps and spawns tasks with tokio directly, because a simulation
+//! controls tokio's clock and scheduler.
 
 mod blocking;
 mod clock;
@@ -27,7 +27,7 @@ pub use self::{
     worker::{Next, Worker, WorkerHandle, Workers},
 };
 
-/// The machine as a node sees it. Cheap to clone.
+/// A node's source of time, randomness and threads. Cheap to clone.
 #[derive(Clone)]
 pub struct Environment {
     clock: Arc<dyn Clock>,
@@ -37,7 +37,7 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// The machine's clocks, its random numbers, threads of the operating system and tokio's pool for blocking work.
+    /// Returns an environment that uses the system clocks, system randomness, OS threads and tokio's blocking pool.
     #[must_use]
     pub fn system() -> Self {
         Self {
@@ -48,7 +48,7 @@ impl Environment {
         }
     }
 
-    /// Everything from one seed, inside the current-thread tokio runtime that calls: see [`Simulation`].
+    /// Returns a deterministic environment that runs inside the caller's current-thread runtime. See [`Simulation`].
     #[must_use]
     pub fn simulated(simulation: &Simulation) -> Self {
         Self {
@@ -59,14 +59,14 @@ impl Environment {
         }
     }
 
-    /// The same environment with another clock, for tests of time.
+    /// Replaces the clock, for tests that depend on time.
     #[must_use]
     pub fn with_clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = clock;
         self
     }
 
-    /// The same environment with other random numbers, for tests of formats.
+    /// Replaces the random number generator, for tests that need reproducible output.
     #[must_use]
     pub fn with_random(mut self, random: Arc<dyn Random>) -> Self {
         self.random = random;
@@ -83,32 +83,33 @@ impl Environment {
         &self.random
     }
 
-    /// Upper bound of workers that run at the same time; 1 in a simulation, where a worker must never wait for
-    /// another one.
+    /// Returns the maximum number of workers that run concurrently. This is 1 in a simulation, where a worker must
+    /// never wait for another worker.
     #[must_use]
     pub fn parallelism(&self) -> usize {
         self.workers.parallelism()
     }
 
-    /// Starts `worker`, which runs until it answers [`Next::End`].
+    /// Starts `worker`, which runs until it returns [`Next::End`].
     ///
     /// # Errors
-    /// If the operating system gives no thread.
+    /// Fails if the thread cannot be spawned.
     pub fn start_worker(&self, name: &'static str, worker: Box<dyn Worker>) -> io::Result<WorkerHandle> {
         self.workers.start(name, worker)
     }
 
-    /// Runs `job`, which may block, off the runtime's own threads. Must be called inside a tokio runtime. Dropping the
-    /// future does not cancel the job.
+    /// Runs the blocking function `job` outside the runtime's worker threads. Must be called inside a tokio runtime.
+    /// Dropping the future does not cancel the job.
     ///
-    /// A job that the runtime drops while it shuts down never answers: the caller is being dropped as well.
+    /// If the runtime drops the job during shutdown, the future never completes. The caller is being dropped too in
+    /// that case.
     pub async fn run_blocking<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
-        let (answer, answered) = tokio::sync::oneshot::channel();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         self.blocking.run(Box::new(move || {
-            // Nobody waits any more: the caller was cancelled, and the job's effect is what it is.
-            drop(answer.send(job()));
+            // Sending fails only if the caller was cancelled, in which case the result is not needed.
+            drop(sender.send(job()));
         }));
-        match answered.await {
+        match receiver.await {
             Ok(value) => value,
             Err(_) => std::future::pending().await,
         }

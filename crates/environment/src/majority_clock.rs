@@ -6,19 +6,20 @@ use parking_lot::Mutex;
 
 use crate::Clock;
 
-/// Clocks that are nearer to each other agree.
+/// The maximum difference at which two clocks are considered to agree.
 const AGREED_MS_MAX: u64 = 1_000;
 
-/// The machine's wall clock, as long as it agrees with those of most nodes; else the time that they say. So a node whose
-/// clock is wrong by hours ages no event by them.
+/// A clock that returns the local wall-clock time while it agrees with the majority of nodes, and the majority's time
+/// otherwise. This prevents a node whose clock is hours off from expiring events early.
 ///
-/// The one behind counts of two clocks that differ: whatever goes by age then goes late.
+/// If there are only two clocks and they disagree, the slower one is used, so age-based actions happen late rather than
+/// early.
 pub struct MajorityClock {
     own: Arc<dyn Clock>,
     peers: Mutex<BTreeMap<u64, PeerTime>>,
 }
 
-/// A peer's wall clock at a moment of the monotonic clock here.
+/// A peer's wall-clock time, and the local monotonic time at which it was received.
 struct PeerTime {
     unix_ms: u64,
     at: Duration,
@@ -30,39 +31,39 @@ impl MajorityClock {
         Self { own, peers: Mutex::default() }
     }
 
-    /// The machine's own wall clock, which peers are told.
+    /// Returns the local wall-clock time, which is what this node reports to its peers.
     #[must_use]
     pub fn own_unix_ms(&self) -> u64 {
         self.own.unix_ms()
     }
 
-    /// Takes what the wall clock of `node` says now, in place of what was heard from the node before.
+    /// Records the current wall-clock time of `node`, replacing its previous report.
     pub fn hear(&self, node: u64, unix_ms: u64) {
         let (at, own_ms) = (self.own.monotonic(), self.own.unix_ms());
         let mut peers = self.peers.lock();
         let agreed = |peer: &PeerTime| self.own.unix_ms().abs_diff(peer.now(at)) <= AGREED_MS_MAX;
         let agreed_before = peers.get(&node).is_none_or(agreed);
-        let heard = PeerTime { unix_ms, at };
-        let agrees = agreed(&heard);
-        peers.insert(node, heard);
+        let reported = PeerTime { unix_ms, at };
+        let agrees = agreed(&reported);
+        peers.insert(node, reported);
         if agrees != agreed_before {
-            let (peer_ahead_ms, taken_ms) =
+            let (peer_ahead_ms, majority_ms) =
                 (signed_difference(unix_ms, own_ms), majority(&peers, own_ms, at));
-            let own_ahead_ms = signed_difference(own_ms, taken_ms);
+            let own_ahead_ms = signed_difference(own_ms, majority_ms);
             if agrees {
-                tracing::info!(node, "the clocks of this node and a peer agree again");
+                tracing::info!(node, "clock is back in sync with peer");
             } else {
                 tracing::warn!(
                     node,
                     peer_ahead_ms,
                     own_ahead_ms,
-                    "the clocks of this node and a peer differ; the time that most nodes say is taken: correct the wrong clock"
+                    "clock skew detected between this node and a peer, using the majority's time; correct the clock that is wrong"
                 );
             }
         }
     }
 
-    /// Forgets what was heard from the nodes that `is_gone` names.
+    /// Discards the reported times of the nodes for which `is_gone` returns true.
     pub fn forget(&self, is_gone: impl Fn(u64) -> bool) {
         self.peers.lock().retain(|node, _| !is_gone(*node));
     }
@@ -87,7 +88,7 @@ impl PeerTime {
     }
 }
 
-/// The median, the lower of two; `own_ms` if that is near.
+/// Returns the median time (the lower median for an even count), or `own_ms` if it agrees with the median.
 fn majority(peers: &BTreeMap<u64, PeerTime>, own_ms: u64, at: Duration) -> u64 {
     let mut times: Vec<u64> = peers.values().map(|peer| peer.now(at)).chain([own_ms]).collect();
     times.sort_unstable();
@@ -108,8 +109,8 @@ mod tests {
 
     const HOUR_MS: i64 = 3_600_000;
 
-    /// Times that a node takes whose peers' clocks are off by so much, relative to the right time.
-    fn taken(own_off_ms: i64, peers_off_ms: &[i64]) -> i64 {
+    /// Returns the error of a node's majority clock, given the errors of its own clock and its peers' clocks.
+    fn majority_error_ms(own_off_ms: i64, peers_off_ms: &[i64]) -> i64 {
         let simulation = Simulation::new(1);
         let right_ms = simulation.clock().unix_ms();
         simulation.clock().jump_ms(own_off_ms);
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn most_clocks_decide_and_of_two_the_one_behind() {
+    async fn majority_wins_and_ties_go_to_the_slower_clock() {
         for (own, peers, expected) in [
             (5 * HOUR_MS, &[][..], 5 * HOUR_MS),
             (5 * HOUR_MS, &[0, 20], 20),
@@ -133,12 +134,12 @@ mod tests {
             (0, &[-5 * HOUR_MS], -5 * HOUR_MS),
             (300, &[0, 20], 300),
         ] {
-            assert_eq!(taken(own, peers), expected, "{own} {peers:?}");
+            assert_eq!(majority_error_ms(own, peers), expected, "{own} {peers:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_heard_goes_on_until_the_peer_is_forgotten() {
+    async fn peer_time_keeps_advancing_until_the_peer_is_removed() {
         let simulation = Simulation::new(1);
         let clock = MajorityClock::new(simulation.clock());
         let start_ms = clock.unix_ms();

@@ -1,11 +1,12 @@
-//! Bugs that a simulation plants to prove that its judge sees them. Each stands at the line whose ordering it breaks.
+//! Deliberate bugs that the simulation enables to verify that its checker detects them. Each bug is a branch in the
+//! code whose guarantee it breaks.
 //!
-//! Without the feature `planted-bugs`, which no shipped program has, nothing can be planted and the branches are gone.
+//! Release binaries are built without the `planted-bugs` feature, so these branches are compiled out.
 
-/// Names each bug once: the enum and the list of all.
+/// Defines the `Bug` enum and `Bug::ALL` from a single list.
 macro_rules! bugs {
     ($($(#[$doc:meta])* $bug:ident,)*) => {
-        /// One broken ordering.
+        /// A deliberate violation of one guarantee.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Bug {
             $($(#[$doc])* $bug,)*
@@ -18,88 +19,88 @@ macro_rules! bugs {
 }
 
 bugs! {
-    /// Appends are answered before their sync.
+    /// Appends are acknowledged before they are synced.
     AckBeforeSync,
-    /// A new segment's name is not synced.
+    /// A new segment's directory entry is not synced.
     NoDirectorySync,
-    /// A sync that failed is tried again, and believed.
+    /// A failed sync is retried, and the retry's result is trusted.
     SyncErrorRetried,
-    /// A frame whose payload is torn is kept as the log's end.
+    /// A frame with a torn payload is kept at the end of the log.
     TornTailServed,
-    /// A frame is believed whose payload ends in zeros: the disk never got it.
+    /// A frame is accepted even though its payload ends in zeros because it never reached the disk.
     ZeroesServed,
-    /// Damage below the synced end is cut as if it were a torn end.
+    /// Corruption below the sync mark is truncated as if it were a torn tail.
     DamageCut,
-    /// A checkpoint says that more was applied than was flushed.
+    /// A checkpoint includes entries that have been applied but not flushed.
     AppliedAheadOfFlush,
     /// The log is purged up to a checkpoint that is not on disk.
     PurgeAheadOfCheckpoint,
-    /// A vote is answered and never written.
+    /// A vote is acknowledged but never written.
     VoteForgotten,
-    /// A replica votes for another leader while the present one may count on its lease.
+    /// A replica votes for another candidate while the current leader's lease may still be valid.
     VoteDuringLease,
     /// Entries that another leader has replaced stay in the log.
     ConflictKept,
-    /// A follower acknowledges appends when they arrive, whether it can store them or not.
+    /// A follower acknowledges appends on arrival, even if it cannot store them.
     AckOfUnstored,
     /// A leader acts before it has applied what earlier leaders committed.
     ActsBeforeOwnEntry,
-    /// A leader acts on after its lease has ended.
+    /// A leader keeps acting after its lease has expired.
     LeaseIgnored,
-    /// A follower answers reads without asking the leader.
+    /// A follower serves reads without confirming the read index with the leader.
     ReadUnconfirmed,
-    /// A follower asks the leader, and does not wait until it has applied as much.
+    /// A follower obtains the read index from the leader but does not wait until it has applied that index.
     ReadBeforeApplied,
-    /// A snapshot moves the place in the log, and not the state.
+    /// Installing a snapshot advances the log position but does not restore the state.
     SnapshotStateForgotten,
-    /// Entries that the state of a snapshot contains change it once more.
+    /// Entries that a snapshot already includes are applied again.
     SnapshotAppliedTwice,
-    /// A replica that takes a lost one's place takes its id, too.
+    /// A replacement replica reuses the ID of the lost replica.
     ReplicaIdReused,
-    /// A lost replica votes on beside the one that has taken its place.
+    /// A lost replica keeps voting alongside its replacement.
     LostReplicaCounts,
     /// Events are acknowledged when they are proposed.
     AckBeforeCommit,
-    /// A change of the catalog is acknowledged when it is proposed.
+    /// A catalog change is acknowledged when it is proposed.
     ChangeBeforeCommit,
     /// The dedup window is empty after a restart.
     DedupForgotten,
-    /// A reader gets the events of other accounts, too.
+    /// A reader also receives events from other accounts.
     TenantFilterForgotten,
     /// Ages are measured by the wall clock.
     AgeByWallClock,
-    /// The log is trimmed over events that are not settled.
+    /// The log is trimmed past events that are not settled.
     TrimOverUnsettled,
     /// An event counts as delivered when it is sent.
     CursorAheadOfOutcome,
-    /// The next event of a key goes out while an earlier one waits for its retry.
+    /// An event is sent while an earlier event with the same key is waiting for a retry.
     KeyOutOfOrder,
-    /// A new leader goes on one event behind the one that is next.
+    /// A new leader skips one event when it resumes delivery.
     ResumeSkipsOne,
-    /// A new leader does not look for dead letters that an earlier one wrote.
+    /// A new leader does not check for dead letters that an earlier leader wrote.
     LetterForgotten,
 }
 
 #[cfg(feature = "planted-bugs")]
 static PLANTED: std::sync::OnceLock<Bug> = std::sync::OnceLock::new();
 
-/// Plants `bug` in this process, for good.
+/// Enables `bug` for the lifetime of this process.
 ///
 /// # Panics
-/// If a bug is planted already.
+/// Panics if a bug has already been planted.
 #[cfg(feature = "planted-bugs")]
 pub fn plant(bug: Bug) {
     PLANTED.set(bug).expect("one bug per process");
 }
 
-/// True if `bug` is planted in this process.
+/// Returns whether `bug` is planted in this process.
 #[cfg(feature = "planted-bugs")]
 #[must_use]
 pub fn planted(bug: Bug) -> bool {
     PLANTED.get() == Some(&bug)
 }
 
-/// Always false: the program is built without bugs to plant.
+/// Always returns false, because the `planted-bugs` feature is disabled.
 #[cfg(not(feature = "planted-bugs"))]
 #[must_use]
 #[inline]

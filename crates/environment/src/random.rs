@@ -1,8 +1,8 @@
-//! The seam of randomness.
+//! An abstraction over randomness.
 
 use rand::Rng;
 
-/// Unpredictable in production, a function of the seed in a simulation.
+/// A source of random bytes that is unpredictable in production and determined by the seed in a simulation.
 pub trait Random: Send + Sync + 'static {
     fn fill(&self, bytes: &mut [u8]);
 
@@ -13,7 +13,7 @@ pub trait Random: Send + Sync + 'static {
     }
 }
 
-/// The thread's generator, seeded by the operating system.
+/// The thread-local generator, seeded by the operating system.
 pub(crate) struct SystemRandom;
 
 impl Random for SystemRandom {

@@ -1,4 +1,4 @@
-//! Workers, blocking work, clock and randomness inside one deterministic runtime.
+//! Simulated workers, blocking jobs, clock and randomness that run inside one deterministic runtime.
 
 use std::{
     io,
@@ -22,11 +22,13 @@ use crate::{
 
 /// Wall time at the start of every simulation: 2026-01-01T00:00:00Z.
 const EPOCH_MS: u64 = 1_767_225_600_000;
-/// Longest delay before a notified worker runs a round, or a blocking job starts: what a scheduler and a disk take.
+/// The maximum delay before a notified worker runs or a blocking job starts. Models scheduler and disk latency.
 const DELAY_US_MAX: u64 = 2_000;
 
-/// One simulated machine. Everything it hands out is driven by tokio's time and by one seeded generator, so it belongs
-/// to one current-thread runtime with paused time and a seeded scheduler. Cheap to clone.
+/// A simulated machine. Cheap to clone.
+///
+/// Everything is driven by tokio's clock and one seeded generator, so a simulation must stay on one current-thread
+/// runtime with paused time and a seeded scheduler.
 #[derive(Clone)]
 pub struct Simulation {
     random: Arc<SeededRandom>,
@@ -34,7 +36,7 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    /// Must be called inside the runtime that it will run in.
+    /// Creates a simulation. Must be called inside the runtime that will run it.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let generator = Mutex::new(StdRng::seed_from_u64(seed));
@@ -42,13 +44,13 @@ impl Simulation {
         Self { random: Arc::new(random), clock: Arc::new(SimulatedClock::start()) }
     }
 
-    /// The wall clock, to be set off by a test.
+    /// Returns the clock, which a test can skew.
     #[must_use]
     pub fn clock(&self) -> Arc<SimulatedClock> {
         self.clock.clone()
     }
 
-    /// From now on, rounds of workers and blocking jobs begin up to `delay` late: the disk and the processors are slow.
+    /// Delays subsequent worker rounds and blocking jobs by up to `delay`, to model a slow disk or CPU.
     pub fn slow_down(&self, delay: Duration) {
         let delay_us = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
         self.random.delay_us_max.store(delay_us.max(DELAY_US_MAX), Ordering::Relaxed);
@@ -85,7 +87,7 @@ impl Random for SeededRandom {
     }
 }
 
-/// tokio's time as a clock; the wall clock can be set off from it.
+/// A clock based on tokio's time, with an adjustable wall-clock offset.
 pub struct SimulatedClock {
     origin: Instant,
     offset_ms: AtomicI64,
@@ -96,7 +98,7 @@ impl SimulatedClock {
         Self { origin: Instant::now(), offset_ms: AtomicI64::new(0) }
     }
 
-    /// Moves the wall clock by `ms` from where it is; the monotonic clock does not see it.
+    /// Shifts the wall clock by `ms`. The monotonic clock is not affected.
     pub fn jump_ms(&self, ms: i64) {
         self.offset_ms.fetch_add(ms, Ordering::Relaxed);
     }
@@ -113,7 +115,7 @@ impl Clock for SimulatedClock {
     }
 }
 
-/// Rounds of workers as steps of tasks.
+/// Runs each worker as a tokio task.
 pub(crate) struct InlineWorkers(Arc<SeededRandom>);
 
 impl Workers for InlineWorkers {
@@ -124,7 +126,10 @@ impl Workers for InlineWorkers {
             running: AtomicBool::new(false),
         });
         let (own, random) = (control.clone(), self.0.clone());
-        #[expect(clippy::disallowed_methods, reason = "a worker is seen through its handle, as a thread is")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the worker is tracked through its handle, like a thread"
+        )]
         drop(tokio::spawn(async move { own.run(&random).await }));
         Ok(WorkerHandle(control))
     }
@@ -135,7 +140,7 @@ impl Workers for InlineWorkers {
 }
 
 struct InlineWorker {
-    /// None once it has ended.
+    /// `None` after the worker has ended.
     worker: Mutex<Option<Box<dyn Worker>>>,
     wake: Notify,
     running: AtomicBool,
@@ -178,25 +183,25 @@ impl Control for InlineWorker {
         self.wake.notify_one();
     }
 
-    /// All rounds run on the runtime's one thread, so a round that runs is the caller's own.
+    /// All rounds run on the runtime's only thread, so if a round is running, the caller is inside it.
     fn is_current(&self) -> bool {
         self.running.load(Ordering::Relaxed)
     }
 
-    /// Runs what is left of the worker inline: nobody else could, because the caller holds the only thread.
+    /// Runs the worker's remaining rounds inline, because the caller occupies the only thread.
     fn join(&self) {
         while self.round() != Next::End {}
         self.wake.notify_one();
     }
 }
 
-/// Blocking jobs as tasks that do not yield.
+/// Runs each blocking job as a task that does not yield.
 pub(crate) struct InlineBlocking(Arc<SeededRandom>);
 
 impl BlockingPool for InlineBlocking {
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
         let delay = self.0.delay();
-        #[expect(clippy::disallowed_methods, reason = "the job answers through a channel of its own")]
+        #[expect(clippy::disallowed_methods, reason = "the job returns its result through its own channel")]
         drop(tokio::spawn(async move {
             tokio::time::sleep(delay).await;
             job();

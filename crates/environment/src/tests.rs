@@ -1,4 +1,4 @@
-//! The seams keep their promises in both worlds.
+//! Tests for the system and simulated environments.
 
 use std::{
     sync::{
@@ -34,7 +34,7 @@ fn thread_workers_run_until_they_end() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn simulated_workers_are_finished_by_a_join() {
+async fn join_runs_a_simulated_worker_to_completion() {
     let simulation = Simulation::new(7);
     let rounds = Arc::new(AtomicU32::new(0));
     let worker = Counting { rounds: rounds.clone(), rounds_max: 1_000 };
@@ -42,13 +42,13 @@ async fn simulated_workers_are_finished_by_a_join() {
         Environment::simulated(&simulation).start_worker("test", Box::new(worker)).expect("no thread");
     tokio::time::sleep(Duration::from_millis(20)).await;
     let before = rounds.load(Ordering::SeqCst);
-    assert!((10..1_000).contains(&before), "{before} rounds by time alone");
+    assert!((10..1_000).contains(&before), "{before} rounds were triggered by the timer");
     handle.join();
     assert_eq!(rounds.load(Ordering::SeqCst), 1_000);
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_seed_gives_one_sequence() {
+async fn same_seed_produces_the_same_sequence() {
     let draw = |seed| {
         let environment = Environment::simulated(&Simulation::new(seed));
         [environment.random().next_u64(), environment.random().next_u64()]
@@ -69,6 +69,6 @@ async fn wall_clock_jumps_and_the_monotonic_clock_does_not() {
 }
 
 #[tokio::test]
-async fn blocking_jobs_answer() {
+async fn blocking_job_returns_its_result() {
     assert_eq!(Environment::system().run_blocking(|| 6 * 7).await, 42);
 }

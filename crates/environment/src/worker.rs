@@ -1,7 +1,7 @@
-//! The seam of threads: a worker does one round of what is ready, and says when the next one is due.
+//! An abstraction over threads. A worker processes the pending work in one round and returns when to run the next.
 //!
-//! A worker never waits inside a round for another worker. In production each worker has a thread that parks between
-//! rounds; a simulation runs the rounds inline, in an order that the seed decides.
+//! A worker must never wait for another worker during a round. In production, each worker has a thread that parks
+//! between rounds. A simulation runs the rounds inline, in an order determined by the seed.
 
 use std::{
     io,
@@ -12,36 +12,35 @@ use std::{
 
 use parking_lot::{Condvar, Mutex};
 
-/// Condition of a worker's next round.
+/// When a worker's next round should run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// At once.
+    /// Immediately.
     Now,
-    /// At the next [`WorkerHandle::notify`]; at once if it was called since the round began.
+    /// On the next [`WorkerHandle::notify`], or immediately if the worker was notified during this round.
     Notified,
-    /// The same, and after this time at the latest.
+    /// Like `Notified`, but no later than after this duration.
     Within(Duration),
-    /// Never: the worker is done.
+    /// Never, because the worker has finished.
     End,
 }
 
 /// A loop that an [`Environment`](crate::Environment) drives.
 pub trait Worker: Send + 'static {
-    /// Does what is ready and returns. Dropped after it answered [`Next::End`].
+    /// Processes the pending work. The worker is dropped after this returns [`Next::End`].
     fn run_round(&mut self) -> Next;
 }
 
 /// Starts workers.
 pub trait Workers: Send + Sync + 'static {
-    /// # Errors
-    /// If the operating system gives no thread.
+    /// Starts `worker`. Fails if the thread cannot be spawned.
     fn start(&self, name: &'static str, worker: Box<dyn Worker>) -> io::Result<WorkerHandle>;
 
-    /// Upper bound of workers that run at the same time.
+    /// Returns the maximum number of workers that run concurrently.
     fn parallelism(&self) -> usize;
 }
 
-/// The other side of a running worker. Cheap to clone; dropping it does not end the worker.
+/// A handle to a running worker. Cheap to clone. Dropping it does not stop the worker.
 #[derive(Clone)]
 pub struct WorkerHandle(pub(crate) Arc<dyn Control>);
 
@@ -52,20 +51,20 @@ pub(crate) trait Control: Send + Sync + 'static {
 }
 
 impl WorkerHandle {
-    /// Makes the worker run a round soon. A notification during a round is kept for the next one.
+    /// Wakes the worker. A notification that arrives during a round triggers another round.
     pub fn notify(&self) {
         self.0.notify();
     }
 
-    /// True inside a round of this worker.
+    /// Returns whether the caller is running inside one of this worker's rounds.
     #[must_use]
     pub fn is_current(&self) -> bool {
         self.0.is_current()
     }
 
-    /// Waits until the worker has ended; the caller has told it to end and notified it. Blocking.
+    /// Blocks until the worker has ended. The caller must first signal the worker to stop and notify it.
     ///
-    /// Returns at once inside a round of the worker itself.
+    /// Returns immediately if called from the worker itself.
     pub fn join(&self) {
         if !self.is_current() {
             self.0.join();
@@ -73,11 +72,11 @@ impl WorkerHandle {
     }
 }
 
-/// A thread per worker.
+/// Runs each worker on its own thread.
 pub(crate) struct Threads;
 
-/// As many syncs and rounds as there may be at once: threads mostly wait for the disk, so this is not the number of
-/// processors.
+/// The maximum number of concurrent syncs and rounds. Independent of the CPU count, because these threads mostly wait
+/// for the disk.
 const PARALLELISM: usize = 8;
 
 impl Workers for Threads {
@@ -135,7 +134,7 @@ impl Parked {
         state.notified = false;
     }
 
-    /// Costs no system call while the worker runs.
+    /// Wakes the worker. Makes no system call if the worker is already running.
     fn notify(&self) {
         let mut state = self.state.lock();
         state.notified = true;
@@ -162,10 +161,10 @@ impl Control for Thread {
     }
 
     fn join(&self) {
-        // Held while joining, so that nobody returns from here before the thread has ended.
+        // Hold the lock while joining so that concurrent callers also wait for the thread to exit.
         let mut thread = self.thread.lock();
         if thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!(worker = self.name, "a worker panicked; its work has stopped");
+            tracing::error!(worker = self.name, "worker thread panicked and has stopped");
         }
     }
 }

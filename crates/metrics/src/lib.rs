@@ -1,5 +1,7 @@
-//! Histograms that hot paths may touch: two atomic additions for each observation, no lock, no allocation. Each belongs to
-//! the part that it measures, and is read when somebody asks. Names of metrics and formats are not known here.
+//! Lock-free duration histograms for hot paths.
+//!
+//! Recording an observation takes two atomic additions and does not allocate. Each histogram is owned by the component
+//! that it measures and is read on demand. Metric names and export formats are defined elsewhere.
 
 use std::{
     array,
@@ -10,8 +12,8 @@ use std::{
 const MILLIS: u64 = 1_000;
 const SECONDS: u64 = 1_000 * MILLIS;
 
-/// Inclusive upper bounds of the buckets in microseconds, from a fast sync to an outage of an hour. All histograms have the
-/// same.
+/// The inclusive upper bounds of the buckets in microseconds, shared by all histograms. They range from a fast sync to
+/// a one-hour outage.
 const BOUNDS_US: [u64; 20] = [
     100,
     250,
@@ -35,21 +37,21 @@ const BOUNDS_US: [u64; 20] = [
     3_600 * SECONDS,
 ];
 
-/// Counts durations by size.
+/// A histogram of durations.
 #[derive(Debug, Default)]
 pub struct Histogram {
-    /// Observations up to the bound of the same index, and above the one before.
+    /// The non-cumulative number of observations in each bucket of `BOUNDS_US`.
     buckets: [AtomicU64; BOUNDS_US.len()],
     above: AtomicU64,
     sum_us: AtomicU64,
 }
 
-/// A histogram at one moment.
+/// A snapshot of a histogram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Distribution {
-    /// Number of observations up to each bound, those of smaller bounds included.
+    /// Each bucket's upper bound, and the number of observations at or below it.
     pub cumulative: [(Duration, u64); BOUNDS_US.len()],
-    /// Number of all observations.
+    /// The total number of observations.
     pub count: u64,
     pub sum: Duration,
 }
@@ -62,7 +64,7 @@ impl Histogram {
         self.sum_us.fetch_add(observed_us, Ordering::Relaxed);
     }
 
-    /// Observations of the same moment may be in the sum and not in the counts, or the reverse.
+    /// Returns a snapshot. A concurrent observation may be included in the sum but not the counts, or vice versa.
     #[must_use]
     pub fn distribution(&self) -> Distribution {
         let mut count = 0;
@@ -80,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_observation_counts_from_its_bound_on() {
+    fn bucket_upper_bounds_are_inclusive() {
         assert!(BOUNDS_US.is_sorted_by(|one, next| one < next));
         let histogram = Histogram::default();
         for micros in [0, 100, 101, 3 * SECONDS, 3_601 * SECONDS] {
