@@ -1,4 +1,4 @@
-//! Cost of each event on its way into a record batch: reading its attributes, hashing, copying.
+//! Measures the per-event cost of building a record batch: parsing attributes, hashing and copying.
 
 use std::hint::black_box;
 

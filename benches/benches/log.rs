@@ -1,4 +1,4 @@
-//! Appending to and recovering a log on the real disk, synced before it is called durable.
+//! Measures durable (synced) appends and log recovery on a real disk.
 
 use std::{hint::black_box, sync::mpsc::sync_channel};
 
@@ -10,7 +10,7 @@ const EVENTS: u32 = 100;
 const EVENT_BYTES: usize = 1024;
 const RECOVERED_FRAMES: u64 = 2_000;
 
-/// Appends of 100 events of 1 KiB, eight under way, the bench waiting for the last of them.
+/// Submits eight concurrent appends of 100 events of 1 KiB each and waits for all of them.
 fn append(criterion: &mut Criterion) {
     let payload = Bytes::from(vec![7; EVENTS as usize * EVENT_BYTES]);
     let mut group = criterion.benchmark_group("log append, 8 x 100 events of 1 KiB");
@@ -26,11 +26,11 @@ fn append(criterion: &mut Criterion) {
                 for _ in 0..8 {
                     index += 1;
                     let done = done.clone();
-                    let told = Box::new(move |result| done.send(result).expect("the bench waits"));
-                    log.append(vec![frame(index, EVENTS, payload.clone())], told);
+                    let on_durable = Box::new(move |result| done.send(result).expect("the bench waits"));
+                    log.append(vec![frame(index, EVENTS, payload.clone())], on_durable);
                 }
                 for _ in 0..8 {
-                    durable.recv().expect("an answer").expect("durable");
+                    durable.recv().expect("a result").expect("durable");
                 }
             });
         });
@@ -39,7 +39,7 @@ fn append(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Opening a log of 200 MB after a clean stop.
+/// Opens a 200 MB log after a clean shutdown.
 fn recover(criterion: &mut Criterion) {
     let directory = tempfile::tempdir().expect("a directory");
     let payload = Bytes::from(vec![7; EVENTS as usize * EVENT_BYTES]);

@@ -1,5 +1,6 @@
-//! Finding an event and reading for one account in 1 GiB of events of a hundred accounts, and what indexing it costs.
-//! The files are in the page cache, so this is what it costs in processor time.
+//! Measures event lookups, per-account reads and index builds on 1 GiB of events from 100 accounts.
+//!
+//! The files are in the page cache, so the results reflect CPU time.
 
 use std::{
     fs,
@@ -27,7 +28,7 @@ const EVENT_BYTES: usize = 1024;
 const BATCH_EVENTS: u64 = 64;
 const BATCHES: u64 = 16 * 1024;
 const EVENTS: u64 = BATCHES * BATCH_EVENTS;
-/// One batch in so many is the rare account's.
+/// One in this many batches belongs to the rare account.
 const RARE_EVERY: u64 = 1024;
 const BUSY_ACCOUNTS: u64 = 100;
 /// Extension of a sealed segment's secondary index.
@@ -68,7 +69,7 @@ async fn open(store: &Store) -> Partition {
         quota: None,
         labels: None,
     };
-    // The dedup window is so small that next to nothing is found in memory.
+    // Keep the dedup window tiny so that almost no lookup is served from memory.
     let limits =
         MemoryLimits { dedup_bytes_max: 64 << 10, queue_bytes_max: 64 << 20, read_cache_bytes_max: 4 << 20 };
     let host = Host::without_peers(store.clone(), Environment::system().with_clock(Arc::new(Noon)));
@@ -77,7 +78,7 @@ async fn open(store: &Store) -> Partition {
     let partition = Partition::open(alone, &host, options, &budgets, TaskTracker::new());
     let partition = partition.await.expect("a partition");
     let mut role = partition.role();
-    role.wait_for(|role| matches!(role, Role::Leader { .. })).await.expect("it leads");
+    role.wait_for(|role| matches!(role, Role::Leader { .. })).await.expect("the replica becomes leader");
     partition
 }
 
@@ -89,23 +90,23 @@ async fn fill(partition: &Partition) {
         for number in batch * BATCH_EVENTS..(batch + 1) * BATCH_EVENTS {
             builder.push(&event, id(number), KeyHash::of("key"));
         }
-        receipts.push(partition.append(builder.finish()).expect("it is taken"));
+        receipts.push(partition.append(builder.finish()).expect("append"));
         if receipts.len() == 256 {
             for receipt in receipts.drain(..) {
-                receipt.committed().await.expect("it is committed");
+                receipt.committed().await.expect("commit");
             }
         }
     }
     for receipt in receipts {
-        receipt.committed().await.expect("it is committed");
+        receipt.committed().await.expect("commit");
     }
 }
 
-/// Reads everything of the accounts; the number of events.
+/// Reads all events of `accounts` and returns their count.
 async fn read(partition: &Partition, accounts: &AccountFilter) -> usize {
     let (mut next, mut events) = (Offset::ZERO, 0);
     while next < Offset(EVENTS) {
-        let chunk = partition.read(next, accounts.clone(), 256 << 10).await.expect("it is readable");
+        let chunk = partition.read(next, accounts.clone(), 256 << 10).await.expect("read");
         events += chunk.batches.iter().map(|batch| batch.len()).sum::<usize>();
         next = chunk.next;
     }
@@ -148,7 +149,7 @@ fn lookup(criterion: &mut Criterion) {
     let mut find = |name: &str, event: u64, account: AccountId, is_there: bool| {
         group.bench_function(name, |bencher| {
             bencher.iter(|| {
-                let found = runtime.block_on(partition.find(account, id(event))).expect("it is readable");
+                let found = runtime.block_on(partition.find(account, id(event))).expect("find");
                 assert_eq!(black_box(found).is_some(), is_there);
             });
         });

@@ -1,4 +1,4 @@
-//! The cost of finding an event's subscriptions among others that do not match.
+//! Measures the cost of finding an event's subscriptions among many that do not match.
 
 use std::hint::black_box;
 
@@ -11,7 +11,7 @@ const EVENTS: u32 = 100;
 const WANTED: &str = "com.acme.order.paid";
 const ACCOUNT: AccountId = AccountId::from_bytes([0xac; 16]);
 
-/// The subscriptions that do not match the event: of other accounts, or for other types of the same account.
+/// The kind of non-matching subscriptions: those of other accounts, or those for other event types in the same account.
 #[derive(Clone, Copy)]
 enum Others {
     Accounts,
@@ -24,7 +24,7 @@ fn numbered(number: u32) -> [u8; 16] {
     bytes
 }
 
-/// One subscription that matches the event, and `count` that do not.
+/// Builds an index with one subscription that matches the event and `count` that do not.
 fn index(others: Others, count: u32) -> FilterIndex<u32> {
     let mut index = FilterIndex::default();
     let mut insert = |account, number: u32, event_type: &str| {
@@ -80,11 +80,11 @@ fn wildcards(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Each event as if it were a batch of its own.
+/// Counts the matches, treating each event as a separate batch.
 fn matches(index: &FilterIndex<u32>, events: &[Vec<u8>]) -> u32 {
     let mut matches = 0;
     for bytes in events {
-        let filters = index.account(black_box(ACCOUNT)).expect("it has a subscription");
+        let filters = index.account(black_box(ACCOUNT)).expect("the account has a subscription");
         let event_type = Event::type_of(black_box(bytes)).expect("an event");
         filters.match_event(event_type, Offset(1), |_| matches += 1);
     }

@@ -1,4 +1,4 @@
-//! Makes a data directory with many accounts, for scenarios of many tenants; prints their keys, one a line.
+//! Creates a data directory with many accounts for multi-tenant load tests and prints their API keys, one per line.
 //!
 //! `cargo run --release -p fanfare-benches --example prepare_accounts -- DIRECTORY 64 > keys`,
 //! then `fanfare serve --data-dir DIRECTORY` and `fanfare bench publish --producers 64 --keys-file keys`.
@@ -13,8 +13,9 @@ use fanfare_raft::Host;
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let mut arguments = env::args().skip(1);
-    let directory = PathBuf::from(arguments.next().context("the data directory")?);
-    let count: usize = arguments.next().context("how many accounts")?.parse()?;
+    let directory = PathBuf::from(arguments.next().context("missing first argument: the data directory")?);
+    let count: usize =
+        arguments.next().context("missing second argument: the number of accounts")?.parse()?;
     let store = fanfare_benches::store(&directory, 0)?;
     let view = ViewStorage::Directory(directory.join("catalog"));
     let host = Host::without_peers(store.clone(), Environment::system());

@@ -1,6 +1,7 @@
-//! Fixtures shared by benches and scenarios: logs on the real disk, frames, events.
+//! Fixtures shared by benchmarks and load tests: on-disk logs, frames and events.
 //!
-//! `cargo bench -p fanfare-benches` measures the parts; `fanfare bench publish|deliver` measures a running node.
+//! `cargo bench -p fanfare-benches` measures individual components. `fanfare bench publish|deliver` measures a running
+//! node.
 
 use std::{path::Path, sync::Arc};
 
@@ -9,10 +10,7 @@ use fanfare_log::{DiskFileSystem, Log, NewFrame, Payload, Position, RollPolicy, 
 
 const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// Opens the store in `directory`, with `spare_segments` written in advance.
-///
-/// # Errors
-/// If the directory cannot be used.
+/// Opens the store in `directory` and preallocates `spare_segments` segment files.
 pub fn store(directory: &Path, spare_segments: usize) -> anyhow::Result<Store> {
     let options = StoreOptions {
         segment_bytes: SEGMENT_BYTES,
@@ -33,22 +31,19 @@ pub fn store(directory: &Path, spare_segments: usize) -> anyhow::Result<Store> {
     Ok(store)
 }
 
-/// Opens the one log of the benches.
-///
-/// # Errors
-/// If it is damaged.
+/// Opens the log that the benchmarks write to.
 pub fn log(store: &Store) -> anyhow::Result<Log> {
     Ok(store.open_log("bench-0", 1, RollPolicy { segment_bytes: SEGMENT_BYTES, age_ms: u64::MAX })?)
 }
 
-/// The frame at `index`, of `events` events in `payload`.
+/// Returns a frame at `index` whose `payload` holds `events` events.
 #[must_use]
 pub fn frame(index: u64, events: u32, payload: Bytes) -> NewFrame {
     let position = Position { term: 1, leader: 1, index };
     NewFrame { kind: 1, position, count: events, time_ms: 1, payload: Payload::new(vec![payload]) }
 }
 
-/// A CloudEvent of 1 KiB as a producer sends it.
+/// Returns an encoded CloudEvent of about 1 KiB, as a producer would send it.
 #[must_use]
 pub fn event(number: u32, event_type: &str) -> Vec<u8> {
     let field = |number: u8, bytes: &[u8]| {
