@@ -1,11 +1,11 @@
-//! Names of the nodes of a cluster, and of the copies that they keep.
+//! Identifiers for nodes and replicas.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// One node with one data directory. A node whose directory was lost joins as another broker, so an id is never used
-/// again.
+/// The id of a node and its data directory. Ids are never reused: a node that loses its directory rejoins with a new
+/// id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct BrokerId(pub u64);
@@ -16,8 +16,8 @@ impl fmt::Display for BrokerId {
     }
 }
 
-/// One copy of a replicated group on one broker. Never used again: a voter that forgot its votes could vote twice in
-/// one term, so a copy that lost its log comes back under another id.
+/// The id of one replica of a Raft group. Ids are never reused: a replica that loses its log rejoins with a new id,
+/// because it could otherwise vote twice in one term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ReplicaId(pub u64);

@@ -1,7 +1,7 @@
-//! The form of an event's data, as its `datacontenttype` names it.
+//! Interprets an event's `datacontenttype` attribute.
 
-/// True for media types with the subtype `json` or the suffix `+json`, whatever their parameters, and for data without a
-/// type: CloudEvents' JSON format takes that for JSON.
+/// Returns whether the media type has the subtype `json` or the suffix `+json`, ignoring parameters. A missing type
+/// counts as JSON, as in the CloudEvents JSON format.
 #[must_use]
 pub fn is_json_content(content_type: Option<&str>) -> bool {
     let Some(content_type) = content_type.filter(|content_type| !content_type.is_empty()) else {
@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_is_told_by_its_subtype() {
+    fn json_is_detected_by_subtype() {
         let json = [
             "",
             "application/json",

@@ -1,18 +1,17 @@
-//! The event as it is stored: the bytes of one `io.cloudevents.v1.CloudEvent`, read in place.
+//! A zero-copy reader for stored events, each of which is an encoded `io.cloudevents.v1.CloudEvent`.
 //!
-//! The producer's bytes go from publish to sink and are never re-encoded: this module only reads them.
-//! Format: CloudEvents 1.0 protobuf format
-//! (<https://github.com/cloudevents/spec/blob/main/cloudevents/formats/protobuf-format.md>).
+//! A producer's bytes travel from publish to sink without being re-encoded. They use the CloudEvents 1.0 protobuf
+//! format (<https://github.com/cloudevents/spec/blob/main/cloudevents/formats/protobuf-format.md>).
 
 use std::str;
 
 use crate::{AccountId, EventIdHash, KeyHash};
 
 const VARINT_BYTES_MAX: usize = 10;
-/// Bytes of a varint of 32 bits.
+/// The maximum length of a 32-bit varint.
 const SHORT_VARINT_BYTES_MAX: usize = 5;
 
-/// One stored event, its context attributes and data borrowed from the stored bytes.
+/// A parsed event that borrows its attributes and data from the stored bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Event<'a> {
     bytes: &'a [u8],
@@ -33,7 +32,7 @@ pub enum Data<'a> {
     Proto(&'a [u8]),
 }
 
-/// A value of a CloudEvents attribute outside the four required ones.
+/// The value of an optional or extension CloudEvents attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AttributeValue<'a> {
     Boolean(bool),
@@ -46,7 +45,7 @@ pub enum AttributeValue<'a> {
 }
 
 impl<'a> AttributeValue<'a> {
-    /// The text of a string or a URI; None for a value of another type.
+    /// Returns the value if it is a string, URI or URI reference.
     #[must_use]
     pub fn as_text(&self) -> Option<&'a str> {
         match *self {
@@ -56,22 +55,22 @@ impl<'a> AttributeValue<'a> {
     }
 }
 
-/// The extension attribute that names the account of an event, where a subscription has events of several.
+/// The extension attribute that identifies an event's account in subscriptions that span several accounts.
 pub const ACCOUNT_ATTRIBUTE: &str = "accountsid";
 
-/// A stored event with [`ACCOUNT_ATTRIBUTE`]. The last value of a name counts, so no producer can name another account.
+/// Returns a copy of `event` with [`ACCOUNT_ATTRIBUTE`] appended. The last value of an attribute wins, so a producer
+/// cannot spoof another account.
 #[must_use]
 pub fn with_account(event: &[u8], account: AccountId) -> Vec<u8> {
     let field = |number: u8, value: &[u8]| {
-        let length =
-            u8::try_from(value.len()).expect("the attribute is shorter than a varint of one byte can say");
+        let length = u8::try_from(value.len()).expect("the attribute length fits in a one-byte varint");
         [&[number << 3 | 2, length], value].concat()
     };
     let value = field(3, account.to_string().as_bytes());
     [event, &field(5, &[field(1, ACCOUNT_ATTRIBUTE.as_bytes()), field(2, &value)].concat())].concat()
 }
 
-/// The defect of bytes that are not an event.
+/// An error from parsing an event.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum EventError {
     #[error("not a protobuf message of type io.cloudevents.v1.CloudEvent")]
@@ -80,27 +79,27 @@ pub enum EventError {
     NotText { field: &'static str },
     #[error("{field} is required")]
     Missing { field: &'static str },
-    /// Readers of protobuf merge two messages in one field, so no part of the bytes is the value that they see.
-    #[error("{field} is given twice")]
+    /// Protobuf decoders merge repeated occurrences of a message field, so the merged value cannot be borrowed.
+    #[error("{field} is set twice")]
     Twice { field: &'static str },
 }
 
 impl<'a> Event<'a> {
-    /// Reads the required attributes. Unknown fields are skipped and stay in the bytes. The last value of a field that is
-    /// given several times counts, as in every protobuf reader.
+    /// Parses the required attributes and the data. Unknown fields are skipped but remain in the bytes. If a field
+    /// occurs more than once, the last value wins, as is standard in protobuf.
     ///
     /// # Errors
-    /// If the bytes are not a CloudEvent, one of id, source, spec_version and type is missing or empty, or `proto_data`
-    /// is given twice.
+    /// Fails if the bytes are not a CloudEvent, if `id`, `source`, `spec_version` or `type` is missing or empty, or if
+    /// `proto_data` occurs twice.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, EventError> {
         Self::scan(bytes, |_| Ok(()))
     }
 
-    /// As [`Self::parse`], and in the same pass hands each of the other attributes to `visit`, in stored order. Bytes
-    /// that this accepts are read by every protobuf reader, with the same values.
+    /// Like [`Self::parse`], but also passes every other attribute to `visit`, in stored order. Any protobuf decoder
+    /// can decode the bytes that this function accepts, and gets the same values.
     ///
     /// # Errors
-    /// As [`Self::parse`], if an attribute is malformed, and the errors of `visit`.
+    /// Fails if [`Self::parse`] would fail, an attribute is malformed, or `visit` returns an error.
     pub fn parse_with<E: From<EventError>>(
         bytes: &'a [u8],
         mut visit: impl FnMut(&'a str, AttributeValue<'a>) -> Result<(), E>,
@@ -111,11 +110,10 @@ impl<'a> Event<'a> {
         })
     }
 
-    /// The type alone, of an event whose bytes were parsed before they were stored: whatever else the bytes hold is
-    /// skipped and not looked into.
+    /// Returns the type of an already validated event, without inspecting its other fields.
     ///
     /// # Errors
-    /// If the bytes are not a protobuf message, or the type is missing, empty, or not UTF-8.
+    /// Fails if the bytes are not a protobuf message, or if the type is missing, empty or not UTF-8.
     pub fn type_of(bytes: &'a [u8]) -> Result<&'a str, EventError> {
         let mut last = None;
         let mut fields = Fields(bytes);
@@ -169,13 +167,13 @@ impl<'a> Event<'a> {
         }
     }
 
-    /// The stored bytes, exactly as the producer sent them.
+    /// Returns the stored bytes, exactly as the producer sent them.
     #[must_use]
     pub fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
 
-    /// The attributes beyond the required four, in stored order; malformed ones end the sequence with an error.
+    /// Returns the optional and extension attributes in stored order. Malformed input yields an error.
     pub fn attributes(
         &self,
     ) -> impl Iterator<Item = Result<(&'a str, AttributeValue<'a>), EventError>> + use<'a> {
@@ -195,7 +193,7 @@ impl<'a> Event<'a> {
         })
     }
 
-    /// The last value of the attribute `name`, if it is given and well-formed.
+    /// Returns the last well-formed value of the attribute `name`.
     #[must_use]
     pub fn attribute(&self, name: &str) -> Option<AttributeValue<'a>> {
         let mut found = None;
@@ -212,14 +210,14 @@ impl<'a> Event<'a> {
         found
     }
 
-    /// The text of the attribute `name`; see [`AttributeValue::as_text`].
+    /// Returns the attribute `name` if it is a non-empty string or URI. See [`AttributeValue::as_text`].
     #[must_use]
     pub fn text_attribute(&self, name: &str) -> Option<&'a str> {
         self.attribute(name).and_then(|value| value.as_text()).filter(|text| !text.is_empty())
     }
 
-    /// The partition key, which decides the partition and is the unit of order: `partitionkey`, else `subject`, else the
-    /// id.
+    /// Returns the key that determines partitioning and ordering: `partitionkey` if set, otherwise `subject`, otherwise
+    /// the id.
     #[must_use]
     pub fn partition_key(&self) -> &'a str {
         let (mut partition_key, mut subject) = (None, None);
@@ -248,7 +246,7 @@ fn text<'a>(bytes: &'a [u8], field: &'static str) -> Result<&'a str, EventError>
     str::from_utf8(bytes).map_err(|_| EventError::NotText { field })
 }
 
-/// Refuses bytes that are not a `google.protobuf.Any`. The message inside may be of any format.
+/// Checks that the bytes are a `google.protobuf.Any`, without validating the embedded message.
 fn check_any(bytes: &[u8]) -> Result<(), EventError> {
     let mut fields = Fields(bytes);
     while let Some(field) = fields.next()? {
@@ -261,7 +259,7 @@ fn check_any(bytes: &[u8]) -> Result<(), EventError> {
     Ok(())
 }
 
-/// False if no field of the entry holds this name; cheaper than reading the value.
+/// Returns `false` if the map entry cannot have the key `name`. This is cheaper than decoding the value.
 fn may_be_named(entry: &[u8], name: &str) -> bool {
     let mut fields = Fields(entry);
     std::iter::from_fn(|| fields.next().ok()?)
@@ -281,7 +279,7 @@ fn attribute(entry: &[u8]) -> Result<(&str, AttributeValue<'_>), EventError> {
             _ => return Err(EventError::Malformed),
         }
     }
-    // A value message without a set field is protobuf's default: no value was given at all.
+    // A value message with no field set is the protobuf default, so treat it as an empty string.
     Ok((name, value.flatten().unwrap_or(AttributeValue::String(""))))
 }
 
@@ -328,18 +326,18 @@ fn timestamp(bytes: &[u8]) -> Result<AttributeValue<'_>, EventError> {
     Ok(AttributeValue::Timestamp { seconds, nanos })
 }
 
-/// The unread rest of a protobuf message.
+/// The unread remainder of a protobuf message.
 struct Fields<'a>(&'a [u8]);
 
 enum Value<'a> {
     Varint(u64),
-    /// Four or eight bytes; no field of an event is of such a type.
+    /// A fixed-width value of four or eight bytes. No event field uses these wire types.
     Fixed,
     Bytes(&'a [u8]),
 }
 
 impl<'a> Fields<'a> {
-    /// The next field and its number. Groups are refused: no encoder of this format writes them.
+    /// Returns the next field number and value. Rejects groups, which no CloudEvents encoder writes.
     #[inline]
     fn next(&mut self) -> Result<Option<(u32, Value<'a>)>, EventError> {
         if self.0.is_empty() {
@@ -362,7 +360,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// A key or a length. Some readers take more than five bytes for one, others do not.
+    /// Reads a field key or a length. Rejects encodings longer than five bytes, because only some decoders accept them.
     #[inline]
     fn short_varint(&mut self) -> Result<u32, EventError> {
         let before = self.0.len();
@@ -375,7 +373,7 @@ impl<'a> Fields<'a> {
 
     #[inline]
     fn varint(&mut self) -> Result<u64, EventError> {
-        // Keys and most lengths take one byte, so the loop below is rarely needed.
+        // Fast path: keys and most lengths fit in one byte.
         match self.0 {
             [byte, rest @ ..] if *byte < 0x80 => {
                 self.0 = rest;
@@ -390,7 +388,7 @@ impl<'a> Fields<'a> {
         for (index, &byte) in self.0.iter().take(VARINT_BYTES_MAX).enumerate() {
             value |= u64::from(byte & 0x7f) << (7 * index);
             if byte < 0x80 {
-                // The last byte has room for one bit of 64.
+                // The tenth byte can only hold the 64th bit.
                 let overflows = index == VARINT_BYTES_MAX - 1 && byte > 1;
                 self.0 = &self.0[index + 1..];
                 return if overflows { Err(EventError::Malformed) } else { Ok(value) };

@@ -1,13 +1,13 @@
-//! The fixed hashes that are stored and replicated. Changing one is a format change.
+//! Hashes that are stored and replicated. Changing any of them changes the storage format.
 //!
-//! XXH3 (<https://github.com/Cyan4973/xxHash>, `xxh3` 64 and 128 bit, seed 0): fast, fixed and public.
-//! It is not collision resistant against an adversary; each hash is only compared within one account,
-//! so a producer who forges a collision harms nobody else.
+//! They use 64-bit and 128-bit XXH3 with seed 0 (<https://github.com/Cyan4973/xxHash>), which is fast and stable but
+//! not collision resistant. Hashes are only compared within an account, so a forged collision cannot affect other
+//! accounts.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-/// Hash of a partition key: chooses the partition and names the delivery lane.
+/// The hash of a partition key, which selects the partition and the delivery lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct KeyHash(pub u64);
@@ -19,7 +19,7 @@ impl KeyHash {
     }
 }
 
-/// Hash of an event's identity within its account: `source`, a zero byte, `id`.
+/// The hash of an event's identity within its account, computed over `source`, a zero byte and `id`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EventIdHash(pub u128);
 
@@ -41,9 +41,9 @@ impl EventIdHash {
     }
 }
 
-/// Checksum that tells two bodies under one identity apart: the low half of XXH3-64 of the stored bytes.
+/// Returns the low 32 bits of the event's XXH3-64 hash. Used to detect different events with the same source and id.
 #[must_use]
-#[expect(clippy::cast_possible_truncation, reason = "the low 32 bits are what is stored")]
+#[expect(clippy::cast_possible_truncation, reason = "only the low 32 bits are stored")]
 pub fn body_checksum(event: &[u8]) -> u32 {
     xxh3_64(event) as u32
 }

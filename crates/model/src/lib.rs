@@ -1,6 +1,6 @@
-//! The vocabulary every other crate speaks: identifiers, positions in a partition, and the event.
+//! The core types shared by all crates: identifiers, partition positions and events.
 //!
-//! Owns no IO, no clock and no async. Two numbers of different meaning never share a type here.
+//! This crate has no I/O, clock access or async code. Numbers with different meanings have distinct types.
 
 mod broker;
 mod content_type;

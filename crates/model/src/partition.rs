@@ -1,10 +1,10 @@
-//! Names of the logs: a stream and an index in it.
+//! Identifiers for streams and partitions.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A named, partitioned log with its own retention. The names are stored: they never change.
+/// A named, partitioned log with its own retention. The names are persisted and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Stream {
@@ -12,11 +12,11 @@ pub enum Stream {
     Events,
     /// Copies of events that a subscription could not deliver.
     DeadLetters,
-    /// The delivery log: tries to deliver an event.
+    /// The delivery log, which records delivery attempts.
     Attempts,
     /// The error log of each account.
     Errors,
-    /// The audit log: changes of the catalog, and who made them.
+    /// The audit log, which records catalog changes and who made them.
     Audit,
 }
 
@@ -34,7 +34,7 @@ impl Stream {
         }
     }
 
-    /// The number in binary formats. Never 0, and never changed.
+    /// Returns the number that identifies the stream in binary formats. It is never 0 and must not change.
     #[must_use]
     pub fn number(self) -> u8 {
         match self {
@@ -47,7 +47,8 @@ impl Stream {
     }
 }
 
-/// One Raft group and its log: the unit of order, replication, leadership and delivery.
+/// The id of a partition. Each partition is one Raft group, and is the unit of ordering, replication, leadership and
+/// delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PartitionId {

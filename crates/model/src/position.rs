@@ -1,10 +1,10 @@
-//! Positions: where an event stands in its partition, and when it was appended.
+//! Event offsets and timestamps.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Dense position of an event in one partition, starting at 0. Never reused, never skipped.
+/// The position of an event in its partition. Offsets start at 0, have no gaps and are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Offset(pub u64);
@@ -12,16 +12,16 @@ pub struct Offset(pub u64);
 impl Offset {
     pub const ZERO: Self = Self(0);
 
-    /// The position `count` events later.
+    /// Returns the offset `count` events later.
     ///
     /// # Panics
-    /// On overflow, which at a billion events a second is 584 years away.
+    /// Panics on overflow, which would take 584 years at a billion events per second.
     #[must_use]
     pub fn plus(self, count: u64) -> Self {
         Self(self.0.checked_add(count).expect("an offset never reaches u64::MAX"))
     }
 
-    /// Events from `earlier` (inclusive) to `self` (exclusive); 0 if `earlier` is not earlier.
+    /// Returns the number of events in `earlier..self`, or 0 if that range is empty.
     #[must_use]
     pub fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
@@ -34,13 +34,13 @@ impl fmt::Display for Offset {
     }
 }
 
-/// Milliseconds since the Unix epoch. In state machines it only ever arrives inside a command.
+/// Milliseconds since the Unix epoch. State machines take timestamps from commands and never read a clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// Milliseconds from `earlier` to `self`; 0 if `earlier` is not earlier.
+    /// Returns the milliseconds from `earlier` to `self`, saturating at 0.
     #[must_use]
     pub fn millis_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)

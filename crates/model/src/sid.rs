@@ -1,16 +1,16 @@
-//! String identifiers: two letters that say the kind, then 32 lower-case hex digits, as Twilio's SIDs.
+//! String identifiers in the style of Twilio SIDs: a two-letter type prefix followed by 32 lowercase hex digits.
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A text is not an identifier of its kind.
+/// An error from parsing an identifier.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{text:?} is not a {kind}: expected {prefix} and 32 lower-case hex digits")]
+#[error("{text:?} is not a valid {kind}: expected {prefix} followed by 32 lowercase hex digits")]
 pub struct SidError {
     pub kind: &'static str,
     pub prefix: &'static str,
-    /// The first 64 characters of the text.
+    /// The first 64 characters of the input.
     pub text: String,
 }
 
@@ -23,7 +23,7 @@ macro_rules! sid {
         impl $name {
             pub const PREFIX: &'static str = $prefix;
 
-            /// The identifier of these 128 bits; a fresh one takes random bits.
+            /// Creates an identifier from 128 bits. Use random bits for a new identifier.
             #[must_use]
             pub const fn from_bytes(bytes: [u8; 16]) -> Self {
                 Self(bytes)
@@ -75,37 +75,37 @@ macro_rules! sid {
 }
 
 sid!(
-    /// A tenant.
+    /// The id of an account (a tenant).
     AccountId, "AC", "account id"
 );
 sid!(
-    /// A destination of events.
+    /// The id of a sink, which is a destination for events.
     SinkId, "DG", "sink id"
 );
 sid!(
-    /// A choice of event types for one sink.
+    /// The id of a subscription, which selects event types for one sink.
     SubscriptionId, "DF", "subscription id"
 );
 sid!(
-    /// A redrive or a purge of dead letters.
+    /// The id of a dead-letter redrive or purge.
     RedriveId, "DR", "redrive id"
 );
 sid!(
-    /// An API key's public half.
+    /// The public id of an API key.
     KeyId, "SK", "API key id"
 );
 
-/// Bytes that the ids of an account and of its subaccounts begin with alike.
+/// The length of the id prefix shared by an account and its subaccounts.
 const FAMILY_BYTES: usize = 8;
 
 impl AccountId {
-    /// One id that stands for an account and all its subaccounts, the same of each of them.
+    /// Returns an id that is the same for an account and all of its subaccounts.
     #[must_use]
     pub fn family(self) -> Self {
         self.in_family([0; 16])
     }
 
-    /// The id of this account's family that ends as `bytes` do.
+    /// Returns an id with this account's family prefix and the remaining bytes from `bytes`.
     #[must_use]
     pub fn in_family(self, mut bytes: [u8; 16]) -> Self {
         bytes[..FAMILY_BYTES].copy_from_slice(&self.0[..FAMILY_BYTES]);
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identifier_round_trips_as_text_and_refuses_other_texts() {
+    fn identifiers_round_trip_and_reject_malformed_input() {
         let id = AccountId::from_bytes([0xab; 16]);
         assert_eq!(id.to_string(), format!("AC{}", "ab".repeat(16)));
         assert_eq!(id.to_string().parse(), Ok(id));
@@ -137,7 +137,7 @@ mod tests {
             "AC0000000000000000000000000000000",
             "AC0000000000000000000000000000000G",
         ] {
-            assert!(bad.parse::<AccountId>().is_err(), "{bad} was taken");
+            assert!(bad.parse::<AccountId>().is_err(), "{bad} was accepted");
         }
     }
 }

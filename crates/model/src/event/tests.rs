@@ -28,7 +28,7 @@ fn reads_attributes_and_data_in_place() {
 }
 
 #[test]
-fn the_partition_key_is_the_extension_then_the_subject_then_the_id() {
+fn partition_key_falls_back_to_subject_then_id() {
     let bytes = order(&[]);
     assert_eq!(Event::parse(&bytes).unwrap().partition_key(), "e-1");
     let bytes = order(&[string_attribute("subject", "s"), string_attribute("partitionkey", "k")].concat());
@@ -36,7 +36,7 @@ fn the_partition_key_is_the_extension_then_the_subject_then_the_id() {
 }
 
 #[test]
-fn every_required_attribute_is_demanded_by_name() {
+fn missing_required_attributes_are_reported_by_name() {
     for (missing, name) in [(1, "id"), (2, "source"), (3, "spec_version"), (4, "type")] {
         let bytes: Vec<u8> =
             (1..=4).filter(|number| *number != missing).flat_map(|number| field(number, b"x")).collect();
@@ -45,9 +45,9 @@ fn every_required_attribute_is_demanded_by_name() {
 }
 
 #[test]
-fn the_type_alone_is_the_type_that_parsing_finds() {
+fn type_of_agrees_with_parse() {
     let bytes = order(&[field(7, b"{}"), field(4, b"order.repaid")].concat());
-    assert_eq!(Event::type_of(&bytes), Ok("order.repaid"), "the last one counts");
+    assert_eq!(Event::type_of(&bytes), Ok("order.repaid"), "the last value wins");
     assert_eq!(Event::parse(&bytes).unwrap().event_type, "order.repaid");
     for (bytes, expected) in [
         (field(4, b""), EventError::Missing { field: "type" }),
@@ -60,7 +60,7 @@ fn the_type_alone_is_the_type_that_parsing_finds() {
 }
 
 #[test]
-fn one_pass_shows_the_same_attributes_as_reading_them_later() {
+fn parse_with_visits_the_same_attributes_as_the_iterator() {
     let bytes = order(
         &[string_attribute("subject", "s"), field(7, b"{}"), string_attribute("subject", "t")].concat(),
     );
@@ -78,7 +78,7 @@ fn one_pass_shows_the_same_attributes_as_reading_them_later() {
 }
 
 #[test]
-fn no_cut_or_flipped_byte_makes_it_panic() {
+fn truncated_or_corrupted_input_does_not_panic() {
     let bytes = order(&[string_attribute("subject", "customer-7"), field(7, b"{}")].concat());
     for cut in 0..bytes.len() {
         if let Ok(event) = Event::parse(&bytes[..cut]) {

@@ -1,4 +1,4 @@
-//! Bytes that the reader in place accepts are bytes that a generated reader decodes, to the same values.
+//! Checks that the generated protobuf decoder agrees with the zero-copy reader on every input that the reader accepts.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,7 @@ use prost_types::{Any, Timestamp};
 
 use super::*;
 
-/// Cases of one run; the seeds are their numbers.
+/// The number of test cases. Each case uses its index as the seed.
 const CASES: u64 = 60_000;
 
 /// SplitMix64.
@@ -70,7 +70,7 @@ fn encoded(random: &mut Random) -> Vec<u8> {
     };
     let mut bytes = event.encode_to_vec();
     if random.below(3) == 0 {
-        // A field of a later version of the format.
+        // Add an unknown field, as a future version of the format might.
         bytes.extend(random.pick(&[
             &b"\x48\xac\x02"[..],
             b"\x4a\x02\xff\xff",
@@ -81,7 +81,7 @@ fn encoded(random: &mut Random) -> Vec<u8> {
     bytes
 }
 
-/// Keys, lengths and numbers that a mutation puts in, each odd in its own way.
+/// Unusual keys, lengths and values for mutations to insert.
 const SPLICES: &[&[u8]] = &[
     b"\x00",
     b"\x03",
@@ -123,7 +123,7 @@ fn mutate(random: &mut Random, bytes: &mut Vec<u8>) {
             3 => bytes.truncate(position),
             4 => drop(bytes.splice(position..position, random.pick(SPLICES).iter().copied())),
             5 => bytes.extend(random.pick(SPLICES)),
-            // A part of the message again, at its end.
+            // Repeat the tail of the message.
             _ => bytes.extend_from_within(position..),
         }
     }
@@ -150,7 +150,8 @@ fn decoded_data(data: Data<'_>) -> Option<DecodedData> {
     })
 }
 
-/// True if the reader in place accepts the bytes; then the generated one must, and see the same.
+/// Returns whether the zero-copy reader accepts the bytes. If so, asserts that the generated decoder gets the same
+/// values.
 fn accepted(bytes: &[u8]) -> bool {
     let mut attributes = HashMap::new();
     let event = Event::parse_with(bytes, |name, value| {
@@ -171,8 +172,8 @@ fn accepted(bytes: &[u8]) -> bool {
 }
 
 #[test]
-fn accepted_bytes_are_decoded_by_a_generated_reader_to_the_same_values() {
-    let (mut accepted_count, mut refused_count) = (0, 0);
+fn generated_decoder_agrees_on_accepted_input() {
+    let (mut accepted_count, mut rejected_count) = (0, 0);
     for seed in 0..CASES {
         let mut random = Random(seed);
         let mut bytes = encoded(&mut random);
@@ -180,34 +181,34 @@ fn accepted_bytes_are_decoded_by_a_generated_reader_to_the_same_values() {
         mutate(&mut random, &mut bytes);
         match accepted(&bytes) {
             true => accepted_count += 1,
-            false => refused_count += 1,
+            false => rejected_count += 1,
         }
     }
-    assert!(accepted_count > CASES / 20, "{accepted_count} accepted, {refused_count} refused");
-    assert!(refused_count > CASES / 20, "{accepted_count} accepted, {refused_count} refused");
+    assert!(accepted_count > CASES / 20, "{accepted_count} accepted, {rejected_count} rejected");
+    assert!(rejected_count > CASES / 20, "{accepted_count} accepted, {rejected_count} rejected");
 }
 
 #[test]
-fn bytes_that_some_readers_refuse_are_refused() {
+fn input_that_some_decoders_reject_is_rejected() {
     for (extra, expected) in [
         (&b"\x42\x04\xde\xad\xbe\xef"[..], EventError::Malformed),
         (b"\x42\x03\x0a\x01\xff", EventError::NotText { field: "proto_data.type_url" }),
         (b"\x42\x02\x10\x01", EventError::Malformed),
         (b"\x42\x03\x0a\x01a\x42\x03\x12\x01b", EventError::Twice { field: "proto_data" }),
-        // Numbers of fields: 0, 2^29 and 2^61.
+        // Invalid field numbers: 0, 2^29 and 2^61.
         (b"\x02\x00", EventError::Malformed),
         (b"\x82\x80\x80\x80\x10\x00", EventError::Malformed),
         (b"\x82\x80\x80\x80\x80\x80\x80\x80\x80\x01\x00", EventError::Malformed),
-        // Varints: a key and a length of six bytes, a value of 65 bits, and one of eleven bytes.
+        // Oversized varints: a six-byte key, a six-byte length, a 65-bit value and an eleven-byte value.
         (b"\xca\x80\x80\x80\x80\x00\x00", EventError::Malformed),
         (b"\x4a\x80\x80\x80\x80\x80\x00", EventError::Malformed),
         (b"\x48\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02", EventError::Malformed),
         (b"\x48\x80\x80\x80\x80\x80\x80\x80\x80\x80\x80\x00", EventError::Malformed),
-        // Groups: alone, in pairs, and of another field.
+        // Groups: unterminated, terminated, and terminated with the wrong field number.
         (b"\x4b", EventError::Malformed),
         (b"\x4b\x4c", EventError::Malformed),
         (b"\x4b\x54", EventError::Malformed),
-        // Numbers in the wrong form: a boolean of eight bytes, and seconds of four.
+        // Wrong wire types: an eight-byte boolean and four-byte seconds.
         (b"\x2a\x0e\x0a\x01a\x12\x09\x09\x01\x00\x00\x00\x00\x00\x00\x00", EventError::Malformed),
         (b"\x2a\x0c\x0a\x01a\x12\x07\x3a\x05\x0d\x01\x00\x00\x00", EventError::Malformed),
         (
@@ -223,7 +224,7 @@ fn bytes_that_some_readers_refuse_are_refused() {
         let parsed = Event::parse_with(&bytes, |_, _| Ok::<(), EventError>(()));
         assert_eq!(parsed.unwrap_err(), expected, "{extra:02x?}");
     }
-    // The largest field, the largest number, and a message of another format in an Any.
+    // Valid edge cases: the largest field number, the largest varint, and a non-protobuf payload in an `Any`.
     for extra in [
         &b"\xfa\xff\xff\xff\x0f\x00"[..],
         b"\x48\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01",
