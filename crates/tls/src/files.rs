@@ -1,4 +1,4 @@
-//! A certificate and its private key as they are on disk.
+//! Reads and validates certificate and private key files.
 
 use std::{
     fs::File,
@@ -17,17 +17,17 @@ use rustls::{
 
 use crate::validity::Validity;
 
-/// Chains are a few KiB.
+/// Far larger than a typical certificate chain, which is a few KiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Where a certificate and its private key are.
+/// The paths to a certificate and its private key.
 #[derive(Clone, Debug)]
 pub struct CertificateFiles {
-    /// The section of the configuration that has the settings `certificate` and `private_key`, for messages.
+    /// The configuration section that contains `certificate` and `private_key`. Used in error messages.
     pub section: &'static str,
-    /// PEM: the node's own certificate, then those between it and its authority.
+    /// A PEM file with the node's certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
-    /// PEM, not encrypted.
+    /// An unencrypted PEM file.
     pub private_key: PathBuf,
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct PemPair {
     private_key: Vec<u8>,
 }
 
-/// Reason why a pair of files cannot be used. The text names the setting, the file and the fault.
+/// An error from loading a certificate or key. The message names the setting, the file and the problem.
 #[derive(Debug, thiserror::Error)]
 #[error("{section}.{setting} = {path}: {fault}")]
 pub struct CertificateError {
@@ -52,7 +52,7 @@ pub struct CertificateError {
 enum Fault {
     #[error("the file cannot be read: {0}")]
     Unreadable(io::Error),
-    #[error("the file holds no certificate in PEM form")]
+    #[error("the file contains no PEM certificate")]
     NoCertificate,
     #[error("the certificate is malformed: {0}")]
     Malformed(webpki::Error),
@@ -60,16 +60,16 @@ enum Fault {
     Expired(Timestamp),
     #[error("the certificate is not valid before {0}; check this machine's clock")]
     NotYetValid(Timestamp),
-    #[error("the file holds no private key in PEM form (`openssl pkey` decrypts one that has a password)")]
+    #[error("the file contains no PEM private key (if the key is encrypted, decrypt it with `openssl pkey`)")]
     NoPrivateKey,
     #[error("the private key cannot be used: {0}")]
     UnusableKey(Error),
-    #[error("the private key is not that of the certificate {0}")]
+    #[error("the private key does not match the certificate {0}")]
     Mismatch(PathBuf),
 }
 
 impl CertificateFiles {
-    /// Blocks.
+    /// Reads both files using blocking I/O.
     pub(crate) fn read(&self) -> Result<PemPair, CertificateError> {
         let certificate =
             read(&self.certificate).map_err(|error| self.bad_certificate(Fault::Unreadable(error)))?;
@@ -78,7 +78,7 @@ impl CertificateFiles {
         Ok(PemPair { certificate, private_key })
     }
 
-    /// The certificate, if clients accept it `now` and the key belongs to it.
+    /// Parses the pair, and checks that the certificate is valid at `now` and matches the key.
     pub(crate) fn check(
         &self,
         pair: &PemPair,

@@ -1,7 +1,7 @@
-//! Certificates that this node shows: read from PEM files, checked, and renewed while it runs.
+//! Loads and validates this node's TLS certificates, and reloads them when their PEM files change.
 //!
-//! A [`NodeCertificate`] is what a rustls configuration of any port asks for its certificate, for each handshake anew.
-//! Files that are not in order never replace a certificate that is.
+//! [`NodeCertificate`] is a rustls certificate resolver, so every handshake uses the current certificate. Invalid files
+//! never replace a valid certificate.
 
 mod files;
 mod mutual;

@@ -1,4 +1,4 @@
-//! TLS among nodes that know each other by one authority: both ends show a certificate and ask for the other's.
+//! Mutual TLS between nodes. Each end presents a certificate and verifies the other's against the cluster's CA.
 
 use std::{
     fs::File,
@@ -18,14 +18,14 @@ use crate::NodeCertificate;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Both ends of a connection between nodes.
+/// The server and client TLS configurations for peer connections.
 #[derive(Clone)]
 pub struct MutualTls {
     pub server: Arc<ServerConfig>,
     pub client: Arc<ClientConfig>,
 }
 
-/// Reason why the authorities cannot be used.
+/// An error from loading the CA file.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
     #[error("{path}: the file cannot be read")]
@@ -34,15 +34,16 @@ pub enum AuthorityError {
         #[source]
         source: io::Error,
     },
-    #[error("{path}: the file holds no certificate of an authority in PEM form")]
+    #[error("{path}: the file contains no PEM CA certificate")]
     NoAuthority { path: PathBuf },
 }
 
 impl MutualTls {
-    /// `authorities` is a PEM file; the certificates of all nodes are signed by one of them. Blocks while the file is read.
+    /// Builds both configurations using blocking I/O. `authorities` is a PEM file with the CAs that sign node
+    /// certificates.
     ///
     /// # Errors
-    /// If the file holds no authority.
+    /// Fails if the file cannot be read or contains no CA certificate.
     pub fn new(certificate: Arc<NodeCertificate>, authorities: &Path) -> Result<Self, AuthorityError> {
         let roots = Arc::new(read_authorities(authorities)?);
         let provider = Arc::new(ring::default_provider());

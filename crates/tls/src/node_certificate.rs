@@ -1,4 +1,4 @@
-//! The certificate in use, and its successors.
+//! The node's current certificate and the task that reloads it.
 
 mod renewal;
 
@@ -16,16 +16,17 @@ use rustls::{
 use tokio::{sync::Notify, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use self::renewal::{Notice, Occasion, Renewal};
+use self::renewal::{Notice, Renewal, Trigger};
 use crate::{
     files::{CertificateError, CertificateFiles, PemPair},
     validity::Validity,
 };
 
-/// Files are compared by their bytes: a link that is turned to another folder changes no time of a file.
+/// How often to check the files. They are compared by content, because swapping a symlink does not change any file's
+/// modification time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The certificate that a node shows to its peers. Each handshake gets the certificate in use; connections keep theirs.
+/// The certificate that a node presents. A reload affects new handshakes but not established connections.
 pub struct NodeCertificate {
     files: CertificateFiles,
     environment: Environment,
@@ -40,10 +41,10 @@ struct InUse {
 }
 
 impl NodeCertificate {
-    /// Blocks while it reads the files.
+    /// Loads the certificate using blocking I/O.
     ///
     /// # Errors
-    /// If clients would refuse the certificate, or the key is not its own.
+    /// Fails if a file is unreadable, the certificate is not currently valid, or the key does not match it.
     pub fn load(files: CertificateFiles, environment: Environment) -> Result<Self, CertificateError> {
         let pair = files.read()?;
         let (certified, validity) = files.check(&pair, now(&environment))?;
@@ -51,37 +52,37 @@ impl NodeCertificate {
         Ok(Self { files, environment, in_use, reload: Notify::new() })
     }
 
-    /// The end of the certificate in use.
+    /// Returns the expiry time of the current certificate.
     #[must_use]
     pub fn expires(&self) -> Timestamp {
         self.in_use.read().validity.end
     }
 
-    /// Lets [`Self::keep_current`] read the files at once, and log what came of it.
+    /// Makes [`Self::keep_current`] reread the files immediately and log the result.
     pub fn reload(&self) {
         self.reload.notify_one();
     }
 
-    /// Takes over the files whenever they change, and warns before the certificate ends. Runs until `stop`.
+    /// Reloads the files whenever they change and warns when the certificate nears expiry, until `stop` is cancelled.
     pub async fn keep_current(self: Arc<Self>, stop: CancellationToken) {
         let mut renewal = Renewal::default();
         loop {
             let validity = self.in_use.read().validity;
             let reminder = renewal.remind(validity, now(&self.environment));
             reminder.inspect(|notice| self.log(notice));
-            let occasion = tokio::select! {
+            let trigger = tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = self.reload.notified() => Occasion::Requested,
-                () = sleep(CHECK_INTERVAL) => Occasion::Regular,
+                () = self.reload.notified() => Trigger::Requested,
+                () = sleep(CHECK_INTERVAL) => Trigger::Regular,
             };
             let files = self.files.clone();
             let read = self.environment.run_blocking(move || files.read()).await;
-            renewal.settle(self.replace(read), occasion).inspect(|notice| self.log(notice));
+            renewal.settle(self.replace(read), trigger).inspect(|notice| self.log(notice));
         }
     }
 
-    /// Uses the files' contents if they are new and in order; tells whether it did.
+    /// Installs the certificate if it has changed and is valid. Returns whether it was installed.
     fn replace(&self, read: Result<PemPair, CertificateError>) -> Result<bool, CertificateError> {
         let pair = read?;
         if pair == self.in_use.read().pair {
@@ -97,21 +98,21 @@ impl NodeCertificate {
         let expires = self.in_use.read().validity.end;
         match notice {
             Notice::Replaced => {
-                tracing::info!(%file, %expires, "the certificate changed; new connections get the new one");
+                tracing::info!(%file, %expires, "certificate reloaded, using it for new connections");
             }
             Notice::Unchanged => {
-                tracing::info!(%file, %expires, "asked to reload the certificate; it has not changed");
+                tracing::info!(%file, %expires, "certificate reload requested, but the files have not changed");
             }
-            Notice::Refused(problem) => {
-                tracing::error!(%problem, %expires, "refused to change the certificate; the old one stays in use");
+            Notice::Rejected(problem) => {
+                tracing::error!(%problem, %expires, "failed to reload the certificate, keeping the previous one");
             }
-            Notice::Ending { days_left } => {
-                tracing::warn!(%file, %expires, days_left, "the certificate ends soon; put a new one in its place");
+            Notice::Expiring { days_left } => {
+                tracing::warn!(%file, %expires, days_left, "certificate expires soon, renew it");
             }
             Notice::Urgent { days_left } => {
                 tracing::error!(
                     %file, %expires, days_left,
-                    "clients refuse the node when its certificate has ended; put a new one in its place"
+                    "renew the certificate now, clients cannot connect once it has expired"
                 );
             }
         }

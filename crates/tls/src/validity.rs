@@ -1,4 +1,4 @@
-//! The time in which a certificate holds.
+//! The validity period of a certificate.
 
 use std::time::Duration;
 
@@ -13,18 +13,19 @@ pub(crate) struct Validity {
 }
 
 impl Validity {
-    /// Asks the verifier that clients use: it names both ends when it refuses the certificate at a time beyond them.
+    /// Extracts the validity period by verifying the certificate at extreme times. The verifier's errors contain the
+    /// bounds.
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Result<Self, Error> {
         let certificate = EndEntityCert::try_from(certificate)?;
-        let refused_at = |seconds| {
+        let error_at = |seconds| {
             let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
             certificate.verify_for_usage(&[], &[], &[], time, KeyUsage::server_auth(), None, None).err()
         };
-        let end = match refused_at(u64::MAX) {
+        let end = match error_at(u64::MAX) {
             Some(Error::CertExpired { not_after, .. }) => timestamp(not_after),
-            refusal => return Err(refusal.unwrap_or(Error::InvalidCertValidity)),
+            error => return Err(error.unwrap_or(Error::InvalidCertValidity)),
         };
-        let start = match refused_at(0) {
+        let start = match error_at(0) {
             Some(Error::CertNotValidYet { not_before, .. }) => timestamp(not_before),
             _ => Timestamp::UNIX_EPOCH,
         };
@@ -32,7 +33,8 @@ impl Validity {
     }
 }
 
-/// The end of the year 9999 means that there is none, and is a day beyond what a [`Timestamp`] holds.
+/// Converts a time, saturating at [`Timestamp::MAX`]. Certificates without an expiry use the end of the year 9999,
+/// which is one day beyond that maximum.
 fn timestamp(time: UnixTime) -> Timestamp {
     i64::try_from(time.as_secs())
         .ok()

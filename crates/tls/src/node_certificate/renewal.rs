@@ -1,81 +1,83 @@
-//! Decides which changes and ends of a certificate are worth a log line. Pure: time comes in.
+//! Decides when to log certificate reloads and expiry warnings. The caller supplies the time.
 
 use jiff::{SignedDuration, Timestamp};
 
 use crate::{files::CertificateError, validity::Validity};
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
-/// Most certificates are renewed earlier than this before their end, short-lived ones before their last quarter.
-const ENDING: SignedDuration = SignedDuration::from_hours(30 * 24);
+/// Expiry warnings start this long before expiry, or in the last quarter of the certificate's lifetime if that is
+/// later. Most certificates are renewed before then.
+const EXPIRING: SignedDuration = SignedDuration::from_hours(30 * 24);
 const URGENT: SignedDuration = SignedDuration::from_hours(7 * 24);
 
-/// One line of the log.
+/// An event to log.
 #[derive(Debug)]
 pub(super) enum Notice {
     Replaced,
     Unchanged,
-    Refused(CertificateError),
-    Ending { days_left: i64 },
+    Rejected(CertificateError),
+    Expiring { days_left: i64 },
     Urgent { days_left: i64 },
 }
 
-/// The reason why the files were read.
+/// The trigger for reading the files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Occasion {
+pub(super) enum Trigger {
     Regular,
     Requested,
 }
 
 #[derive(Default)]
 pub(super) struct Renewal {
-    refusal: Option<LastRefusal>,
+    failure: Option<LastFailure>,
     reminded: Option<Timestamp>,
 }
 
-struct LastRefusal {
+struct LastFailure {
     text: String,
-    told: bool,
+    logged: bool,
 }
 
 impl Renewal {
-    /// `changed` tells whether the files' certificate took the place of the one before.
+    /// Returns what to log after a reload attempt. `changed` is whether a new certificate was installed.
     ///
-    /// Certificate and key are often replaced one after the other. Only a pair that is still bad at the next look is
-    /// told of, once, unless somebody asked.
+    /// The certificate and key are often replaced one after the other. An invalid pair is therefore logged only if it
+    /// is still invalid at the next check, and then only once. An explicitly requested reload is always logged.
     pub(super) fn settle(
         &mut self,
         changed: Result<bool, CertificateError>,
-        occasion: Occasion,
+        trigger: Trigger,
     ) -> Option<Notice> {
         let error = match changed {
             Ok(changed) => {
-                self.refusal = None;
-                return match occasion {
+                self.failure = None;
+                return match trigger {
                     _ if changed => Some(Notice::Replaced),
-                    Occasion::Requested => Some(Notice::Unchanged),
-                    Occasion::Regular => None,
+                    Trigger::Requested => Some(Notice::Unchanged),
+                    Trigger::Regular => None,
                 };
             }
             Err(error) => error,
         };
         let text = error.to_string();
-        let before = self.refusal.take().filter(|refusal| refusal.text == text);
-        let tell = occasion == Occasion::Requested || before.as_ref().is_some_and(|refusal| !refusal.told);
-        self.refusal = Some(LastRefusal { text, told: tell || before.is_some() });
-        tell.then_some(Notice::Refused(error))
+        let before = self.failure.take().filter(|failure| failure.text == text);
+        let should_log =
+            trigger == Trigger::Requested || before.as_ref().is_some_and(|failure| !failure.logged);
+        self.failure = Some(LastFailure { text, logged: should_log || before.is_some() });
+        should_log.then_some(Notice::Rejected(error))
     }
 
-    /// The days that a certificate has left when they are few, once a day.
+    /// Returns an expiry warning if the certificate expires soon, at most once per day.
     pub(super) fn remind(&mut self, validity: Validity, now: Timestamp) -> Option<Notice> {
         let left = validity.end.duration_since(now);
         let last_quarter = validity.end.duration_since(validity.start) / 4;
-        if left > ENDING.min(last_quarter)
+        if left > EXPIRING.min(last_quarter)
             || self.reminded.is_some_and(|reminded| now.duration_since(reminded) < DAY)
         {
             return None;
         }
         self.reminded = Some(now);
         let days_left = left.as_hours().div_euclid(24);
-        Some(if left > URGENT { Notice::Ending { days_left } } else { Notice::Urgent { days_left } })
+        Some(if left > URGENT { Notice::Expiring { days_left } } else { Notice::Urgent { days_left } })
     }
 }

@@ -29,31 +29,31 @@ fn serial(certificate: &NodeCertificate) -> Vec<u8> {
 }
 
 #[test]
-fn refusal_names_the_setting_the_file_and_the_fault() {
+fn error_names_the_setting_the_file_and_the_problem() {
     let (folder, authority) = (TempDir::new().unwrap(), Authority::new());
     let (good, other) = (authority.sign_until("a", 2030), authority.sign("a"));
     let none = String::new;
     let mismatched = PemCertificate { private_key: other.private_key, ..good.clone() };
     let cases = [
         (&good, "2026-01-01T00:00:00Z", None),
-        (&mismatched, "2026-01-01T00:00:00Z", Some(("private_key", "is not that of the certificate"))),
+        (&mismatched, "2026-01-01T00:00:00Z", Some(("private_key", "does not match the certificate"))),
         (&good, "2030-01-01T00:00:01Z", Some(("certificate", "expired at 2030-01-01T00:00:00Z"))),
         (&good, "2019-12-31T23:59:59Z", Some(("certificate", "not valid before 2020-01-01T00:00:00Z"))),
         (
             &PemCertificate { certificate: none(), ..good.clone() },
             "2026-01-01T00:00:00Z",
-            Some(("certificate", "no certificate in PEM")),
+            Some(("certificate", "no PEM certificate")),
         ),
         (
             &PemCertificate { private_key: none(), ..good.clone() },
             "2026-01-01T00:00:00Z",
-            Some(("private_key", "no private key in PEM")),
+            Some(("private_key", "no PEM private key")),
         ),
     ];
-    for (pem, now, refused) in cases {
+    for (pem, now, rejection) in cases {
         write(folder.path(), pem);
         let loaded = NodeCertificate::load(files(folder.path()), at(now)).map_err(|error| error.to_string());
-        let Some((setting, fault)) = refused else {
+        let Some((setting, fault)) = rejection else {
             loaded.unwrap();
             continue;
         };
@@ -69,12 +69,12 @@ fn refusal_names_the_setting_the_file_and_the_fault() {
 }
 
 #[tokio::test]
-async fn replaced_folder_is_taken_over_and_a_bad_pair_is_not() {
+async fn swapped_directory_is_reloaded_and_an_invalid_pair_is_rejected() {
     let (folder, authority) = (TempDir::new().unwrap(), Authority::new());
     let [first, second] = ["1", "2"].map(|name| folder.path().join(name));
     write(&first, &authority.sign("a"));
     write(&second, &authority.sign("a"));
-    // As Kubernetes mounts a secret: the files are reached by one link, which is replaced.
+    // Mimic a Kubernetes secret mount, where the files are behind a symlink that is swapped on update.
     let current = folder.path().join("current");
     symlink(&first, &current).unwrap();
     let certificate = Arc::new(NodeCertificate::load(files(&current), Environment::system()).unwrap());
@@ -87,7 +87,7 @@ async fn replaced_folder_is_taken_over_and_a_bad_pair_is_not() {
     fs::rename(&staged, &current).unwrap();
     certificate.reload();
     let used = async || {
-        anyhow::ensure!(serial(&certificate) != before, "the old one is used");
+        anyhow::ensure!(serial(&certificate) != before, "the old certificate is still in use");
         Ok(())
     };
     eventually("the new certificate is used", Duration::from_secs(60), used).await.unwrap();
@@ -97,32 +97,35 @@ async fn replaced_folder_is_taken_over_and_a_bad_pair_is_not() {
 
     let in_use = serial(&certificate);
     fs::write(second.join("tls.key"), authority.sign("a").private_key).unwrap();
-    let refused = certificate.replace(certificate.files.read()).unwrap_err();
-    assert!(refused.to_string().contains("is not that of the certificate"), "{refused}");
+    let rejection = certificate.replace(certificate.files.read()).unwrap_err();
+    assert!(rejection.to_string().contains("does not match the certificate"), "{rejection}");
     fs::remove_file(&current).unwrap();
     certificate.replace(certificate.files.read()).unwrap_err();
-    assert_eq!(serial(&certificate), in_use, "the old one stays");
+    assert_eq!(serial(&certificate), in_use, "the previous certificate must stay in use");
 }
 
 #[test]
-fn bad_pair_is_told_of_once_and_not_while_it_is_being_replaced() {
+fn invalid_pair_is_logged_once_and_not_during_rotation() {
     let folder = TempDir::new().unwrap();
     let missing = || files(folder.path()).read().map(|_| true);
-    let told = |notice: Option<Notice>| matches!(notice, Some(Notice::Refused(_)));
+    let logged = |notice: Option<Notice>| matches!(notice, Some(Notice::Rejected(_)));
     let mut renewal = Renewal::default();
-    assert!(!told(renewal.settle(missing(), Occasion::Regular)), "the other file may follow");
-    assert!(matches!(renewal.settle(Ok(true), Occasion::Regular), Some(Notice::Replaced)));
-    let mut looks = (0..5).map(|_| told(renewal.settle(missing(), Occasion::Regular)));
-    assert!(looks.by_ref().eq([false, true, false, false, false]));
-    drop(looks);
-    assert!(told(renewal.settle(missing(), Occasion::Requested)), "who asks is answered");
-    assert!(!told(renewal.settle(missing(), Occasion::Regular)));
-    assert!(renewal.settle(Ok(false), Occasion::Regular).is_none());
-    assert!(matches!(renewal.settle(Ok(false), Occasion::Requested), Some(Notice::Unchanged)));
+    assert!(
+        !logged(renewal.settle(missing(), Trigger::Regular)),
+        "the second file may not have been replaced yet"
+    );
+    assert!(matches!(renewal.settle(Ok(true), Trigger::Regular), Some(Notice::Replaced)));
+    let mut checks = (0..5).map(|_| logged(renewal.settle(missing(), Trigger::Regular)));
+    assert!(checks.by_ref().eq([false, true, false, false, false]));
+    drop(checks);
+    assert!(logged(renewal.settle(missing(), Trigger::Requested)), "a requested reload is always logged");
+    assert!(!logged(renewal.settle(missing(), Trigger::Regular)));
+    assert!(renewal.settle(Ok(false), Trigger::Regular).is_none());
+    assert!(matches!(renewal.settle(Ok(false), Trigger::Requested), Some(Notice::Unchanged)));
 }
 
 #[test]
-fn days_left_are_told_once_a_day_near_the_end() {
+fn expiry_warning_is_logged_once_per_day() {
     let time = |text: &str| text.parse::<Timestamp>().unwrap();
     let year = Validity { start: time("2026-01-01T00:00:00Z"), end: time("2027-01-01T00:00:00Z") };
     let mut renewal = Renewal::default();
@@ -130,7 +133,7 @@ fn days_left_are_told_once_a_day_near_the_end() {
     for hour in 0..366 * 24 {
         let now = year.start + jiff::SignedDuration::from_hours(hour);
         match renewal.remind(year, now) {
-            Some(Notice::Ending { days_left }) => lines.push(('w', days_left)),
+            Some(Notice::Expiring { days_left }) => lines.push(('w', days_left)),
             Some(Notice::Urgent { days_left }) => lines.push(('e', days_left)),
             _ => {}
         }
