@@ -1,14 +1,14 @@
-//! A certificate authority of a test, and the certificates that it signs.
+//! A certificate authority (CA) for tests.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose,
     date_time_ymd,
 };
 
-/// An authority that nobody trusts who was not given [`Self::pem`].
+/// A self-signed CA. Clients trust it only if they are configured with [`Self::pem`].
 pub struct Authority(CertifiedIssuer<'static, KeyPair>);
 
-/// A certificate and its private key, in PEM.
+/// A PEM-encoded certificate and private key.
 #[derive(Clone, Debug)]
 pub struct PemCertificate {
     pub certificate: String,
@@ -16,16 +16,18 @@ pub struct PemCertificate {
 }
 
 impl Authority {
+    /// Generates a new CA.
+    ///
     /// # Panics
-    /// If the machine has no random numbers.
+    /// Panics if the system's random number generator fails.
     #[must_use]
     pub fn new() -> Self {
-        let mut params = CertificateParams::new(Vec::new()).expect("no names are in order");
-        params.distinguished_name.push(DnType::CommonName, "authority of a test");
+        let mut params = CertificateParams::new(Vec::new()).expect("an empty name list is valid");
+        params.distinguished_name.push(DnType::CommonName, "Fanfare test CA");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        let key = KeyPair::generate().expect("the machine has random numbers");
-        Self(CertifiedIssuer::self_signed(params, key).expect("the parameters are in order"))
+        let key = KeyPair::generate().expect("failed to generate a key");
+        Self(CertifiedIssuer::self_signed(params, key).expect("the certificate parameters are valid"))
     }
 
     #[must_use]
@@ -33,23 +35,24 @@ impl Authority {
         self.0.pem()
     }
 
-    /// A certificate for `name` from 2020 to the end of 2999.
+    /// Issues a certificate for `name`, valid from 2020 to the end of 2999.
     #[must_use]
     pub fn sign(&self, name: &str) -> PemCertificate {
         self.sign_until(name, 3000)
     }
 
-    /// A certificate for `name` from 2020 to the beginning of `year`.
+    /// Issues a certificate for `name`, valid from 2020 to the start of `year`.
     ///
     /// # Panics
-    /// If `name` is not one that a certificate may have.
+    /// Panics if `name` is not a valid subject alternative name.
     #[must_use]
     pub fn sign_until(&self, name: &str, year: i32) -> PemCertificate {
-        let mut params = CertificateParams::new(vec![name.to_owned()]).expect("a name");
+        let mut params =
+            CertificateParams::new(vec![name.to_owned()]).expect("invalid subject alternative name");
         params.not_before = date_time_ymd(2020, 1, 1);
         params.not_after = date_time_ymd(year, 1, 1);
-        let key = KeyPair::generate().expect("the machine has random numbers");
-        let certificate = params.signed_by(&key, &self.0).expect("the parameters are in order");
+        let key = KeyPair::generate().expect("failed to generate a key");
+        let certificate = params.signed_by(&key, &self.0).expect("the certificate parameters are valid");
         PemCertificate { certificate: certificate.pem(), private_key: key.serialize_pem() }
     }
 }

@@ -1,4 +1,4 @@
-//! Waiting for something to become true, never for time to pass.
+//! Polling for a condition, so that tests do not need fixed sleeps.
 
 use std::{
     future::Future,
@@ -7,23 +7,23 @@ use std::{
 
 use anyhow::bail;
 
-/// Looks again and again until `look` gives a value or `deadline` has passed; the last refusal is in the error.
+/// Calls `check` repeatedly until it succeeds, and returns its value.
 ///
 /// # Errors
-/// At the deadline.
-pub async fn eventually<T, F, Looking>(what: &str, deadline: Duration, mut look: F) -> anyhow::Result<T>
+/// Fails once `deadline` has elapsed. The error includes the last failure from `check`.
+pub async fn eventually<T, F, Fut>(what: &str, deadline: Duration, mut check: F) -> anyhow::Result<T>
 where
-    F: FnMut() -> Looking,
-    Looking: Future<Output = anyhow::Result<T>>,
+    F: FnMut() -> Fut,
+    Fut: Future<Output = anyhow::Result<T>>,
 {
     let started = Instant::now();
     let mut pause = tokio::time::interval(Duration::from_millis(10));
     loop {
         pause.tick().await;
-        match look().await {
+        match check().await {
             Ok(value) => return Ok(value),
-            Err(refusal) if started.elapsed() > deadline => {
-                bail!("{what} did not happen within {deadline:?}: {refusal:#}")
+            Err(error) if started.elapsed() > deadline => {
+                bail!("{what} did not happen within {deadline:?}: {error:#}")
             }
             Err(_) => {}
         }

@@ -1,4 +1,4 @@
-//! A publisher service in this process that keeps the order rules of the protocol and fails on request.
+//! An in-process publisher service that follows the protocol's ordering rules and supports fault injection.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -32,16 +32,16 @@ use tokio_util::task::TaskTracker;
 use tonic::{Code, Request, Response, Status, Streaming, transport::Server};
 use tonic_types::{ErrorDetails, RpcStatusExt, StatusExt, pb};
 
-/// As long as nothing more comes, what was received is answered.
+/// The fake responds to queued requests once the stream has been idle for this long.
 const QUIET: Duration = Duration::from_millis(20);
 
-/// The service; clones share their state.
+/// A fake publisher service. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct FakePublisher {
     state: Arc<Mutex<FakePublisherState>>,
-    /// Breaks all connections that there are.
+    /// Drops all open connections when notified.
     broken: Arc<Notify>,
-    /// Streams that are told that the node stops soon.
+    /// The remaining number of streams that will receive a shutdown notice.
     closings: Arc<AtomicU32>,
     tasks: TaskTracker,
 }
@@ -49,28 +49,28 @@ pub struct FakePublisher {
 /// Committed events, and the faults to inject.
 #[derive(Debug)]
 pub struct FakePublisherState {
-    /// Ids committed, by partition, in order.
+    /// The committed event ids in each partition, in order.
     pub logs: BTreeMap<u32, Vec<String>>,
-    /// Ids to refuse retryably, and how often.
+    /// The event ids to reject, and how many times to reject each.
     pub refuse: HashMap<String, u32>,
-    /// The refusal of those ids.
+    /// The status with which to reject those ids.
     pub refusal: pb::Status,
-    /// They are committed all the same: the refusal says that the outcome is unknown.
+    /// Whether to commit those events anyway, to simulate an unknown outcome.
     pub refusal_commits: bool,
-    /// Refuse the next new event retryably after so many attempts, again and again.
+    /// If set to `n`, rejects every `n`th publish attempt.
     pub refuse_every: Option<u32>,
     attempts: u32,
-    /// Ids to refuse for good.
+    /// The event ids to reject permanently.
     pub poison: BTreeSet<String>,
-    /// End the stream instead of answering this many requests; what they hold is committed.
+    /// The number of requests that commit but then end the stream with `cut_with` instead of a response.
     pub cuts: u32,
     pub cut_with: Status,
-    /// Break the connection under the stream instead of answering this many requests; likewise.
+    /// The number of requests that commit but then drop the connection instead of sending a response.
     pub breaks: u32,
-    /// Most events and bytes of events that were ever unanswered.
+    /// The peak number of unacknowledged events and bytes.
     pub unanswered_max: (usize, usize),
     pub request_events_max: usize,
-    /// Requests that began again before all requests before them were answered.
+    /// The number of resume requests that arrived while earlier requests were still in flight.
     pub early_resumes: u32,
     pub window: v1::PublishWindow,
     pub streams: u32,
@@ -98,10 +98,10 @@ impl Default for FakePublisherState {
     }
 }
 
-/// A refusal of one event, retryable if it says when.
+/// Builds the rejection status for one event. It is retryable if `retry_after_ms` is set.
 ///
 /// # Panics
-/// Never: a status can be decoded from its own bytes.
+/// Never panics in practice, because it only decodes a status that it has just encoded.
 #[must_use]
 pub fn refusal(code: Code, reason: &str, retry_after_ms: Option<u64>) -> pb::Status {
     let mut details = ErrorDetails::with_error_info(reason, "fake", HashMap::new());
@@ -109,44 +109,44 @@ pub fn refusal(code: Code, reason: &str, retry_after_ms: Option<u64>) -> pb::Sta
         details.set_retry_info(Some(Duration::from_millis(after)));
     }
     let status = Status::with_error_details(code, reason, details);
-    pb::Status::decode(status.details()).expect("the fake works")
+    pb::Status::decode(status.details()).expect("the fake publisher failed")
 }
 
 impl FakePublisher {
-    /// The state, to be set and looked at by a test.
+    /// Locks the state so that a test can inspect or change it.
     ///
     /// # Panics
-    /// If a panic happened while the state was locked.
+    /// Panics if the lock is poisoned.
     pub fn state(&self) -> MutexGuard<'_, FakePublisherState> {
-        self.state.lock().expect("the fake works")
+        self.state.lock().expect("the fake publisher failed")
     }
 
-    /// Tells the next `streams`, before their first answer, that the node stops soon.
+    /// Sends a shutdown notice on the next `streams` streams, before their first results.
     pub fn announce_stops(&self, streams: u32) {
         self.closings.store(streams, Ordering::Relaxed);
     }
 
-    /// A client of this publisher; see [`Self::listen`].
+    /// Starts serving as in [`Self::listen`] and returns a connected client.
     ///
     /// # Panics
-    /// If loopback cannot be served.
+    /// Panics if it cannot listen on or connect to a loopback port.
     pub async fn serve(&self) -> Client {
         let addr = self.listen().await;
         let options = Options { addr, ca_pem: None, key: None, timeout: Duration::from_secs(30) };
-        Client::connect(options).await.expect("the fake works")
+        Client::connect(options).await.expect("the fake publisher failed")
     }
 
-    /// The address of this publisher, behind a proxy whose connections can be broken.
+    /// Starts serving behind a proxy that can drop connections, and returns the proxy's URL.
     ///
     /// # Panics
-    /// If loopback cannot be served.
+    /// Panics if it cannot listen on a loopback port.
     pub async fn listen(&self) -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("the fake works");
-        let wire = TcpListener::bind("127.0.0.1:0").await.expect("the fake works");
-        let addr = format!("http://{}", wire.local_addr().expect("the fake works"));
-        self.tasks.spawn(carry(
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("the fake publisher failed");
+        let wire = TcpListener::bind("127.0.0.1:0").await.expect("the fake publisher failed");
+        let addr = format!("http://{}", wire.local_addr().expect("the fake publisher failed"));
+        self.tasks.spawn(proxy(
             wire,
-            listener.local_addr().expect("the fake works"),
+            listener.local_addr().expect("the fake publisher failed"),
             self.broken.clone(),
             self.tasks.clone(),
         ));
@@ -176,7 +176,7 @@ impl FakePublisherState {
         });
         v1::PublishStreamResults {
             sequence: request.sequence,
-            count: u32::try_from(results.len()).expect("the fake works"),
+            count: u32::try_from(results.len()).expect("the fake publisher failed"),
             first_position,
             results: if first_position.is_some() { Vec::new() } else { results },
         }
@@ -184,17 +184,17 @@ impl FakePublisherState {
 
     fn publish(&mut self, event: &CloudEvent, held: &mut BTreeSet<u32>) -> v1::PublishResult {
         let partition = partition_of(event);
-        let refused = |error| v1::PublishResult { outcome: Some(Outcome::Error(error)), duplicate: false };
+        let rejected = |error| v1::PublishResult { outcome: Some(Outcome::Error(error)), duplicate: false };
         if held.contains(&partition) {
-            return refused(refusal(Code::Aborted, "ABORTED_BEHIND", Some(0)));
+            return rejected(refusal(Code::Aborted, "ABORTED_BEHIND", Some(0)));
         }
         if self.poison.contains(&event.id) {
-            return refused(refusal(Code::InvalidArgument, "SCHEMA_VIOLATION", None));
+            return rejected(refusal(Code::InvalidArgument, "SCHEMA_VIOLATION", None));
         }
         self.attempts += 1;
         if self.refuse_every.is_some_and(|every| self.attempts.is_multiple_of(every)) {
             held.insert(partition);
-            return refused(self.refusal.clone());
+            return rejected(self.refusal.clone());
         }
         if let Some(left) = self.refuse.get_mut(&event.id).filter(|left| **left > 0) {
             *left -= 1;
@@ -205,7 +205,7 @@ impl FakePublisherState {
             if self.refusal_commits {
                 self.commit(partition, &event.id);
             }
-            return refused(error);
+            return rejected(error);
         }
         self.commit(partition, &event.id)
     }
@@ -222,10 +222,12 @@ impl FakePublisherState {
     }
 }
 
-/// The partition key is the partition's number.
+/// Parses the event's partition key as a partition number.
 fn partition_of(event: &CloudEvent) -> u32 {
     match event.attributes.get("partitionkey").and_then(|value| value.attr.as_ref()) {
-        Some(Attr::CeString(key)) => key.trim_start_matches("key-").parse().expect("the fake works"),
+        Some(Attr::CeString(key)) => {
+            key.trim_start_matches("key-").parse().expect("the fake publisher failed")
+        }
         _ => 0,
     }
 }
@@ -235,35 +237,35 @@ impl PublisherService for FakePublisher {
     type PublishStreamStream = ReceiverStream<Result<v1::PublishStreamResponse, Status>>;
 
     async fn publish(&self, _: Request<v1::PublishRequest>) -> Result<Response<v1::PublishResponse>, Status> {
-        Err(Status::unimplemented("the fake has streams only"))
+        Err(Status::unimplemented("the fake only supports streaming"))
     }
 
     async fn publish_batch(
         &self,
         _: Request<v1::PublishBatchRequest>,
     ) -> Result<Response<v1::PublishBatchResponse>, Status> {
-        Err(Status::unimplemented("the fake has streams only"))
+        Err(Status::unimplemented("the fake only supports streaming"))
     }
 
     async fn publish_stream(
         &self,
         request: Request<Streaming<v1::PublishStreamRequest>>,
     ) -> Result<Response<Self::PublishStreamStream>, Status> {
-        let (answers, responses) = mpsc::channel(1024);
+        let (sender, responses) = mpsc::channel(1024);
         self.state().streams += 1;
-        self.tasks.spawn(answer(self.clone(), request.into_inner(), answers));
+        self.tasks.spawn(serve_stream(self.clone(), request.into_inner(), sender));
         Ok(Response::new(ReceiverStream::new(responses)))
     }
 }
 
-async fn answer(
+async fn serve_stream(
     fake: FakePublisher,
     mut requests: Streaming<v1::PublishStreamRequest>,
-    answers: mpsc::Sender<Result<v1::PublishStreamResponse, Status>>,
+    sender: mpsc::Sender<Result<v1::PublishStreamResponse, Status>>,
 ) {
     let message = |message| v1::PublishStreamResponse { message: Some(message), ..Default::default() };
     let window = message(Message::Window(fake.state().window));
-    if answers.send(Ok(window)).await.is_err() {
+    if sender.send(Ok(window)).await.is_err() {
         return;
     }
     let (mut held, mut queue, mut is_closing) = (BTreeSet::new(), Vec::new(), false);
@@ -290,7 +292,7 @@ async fn answer(
             && fake.closings.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer).is_ok()
         {
             is_closing = true;
-            if answers.send(Ok(message(Message::Closing(v1::PublishStreamClosing {})))).await.is_err() {
+            if sender.send(Ok(message(Message::Closing(v1::PublishStreamClosing {})))).await.is_err() {
                 return;
             }
         }
@@ -310,23 +312,23 @@ async fn answer(
                 }
             };
             let cut = response.is_err();
-            if answers.send(response).await.is_err() || cut {
+            if sender.send(response).await.is_err() || cut {
                 return;
             }
         }
     }
 }
 
-/// Carries bytes between clients and the server until the wire breaks.
-async fn carry(wire: TcpListener, server: SocketAddr, broken: Arc<Notify>, tasks: TaskTracker) {
+/// Proxies client connections to the server, dropping them when `broken` is notified.
+async fn proxy(wire: TcpListener, server: SocketAddr, broken: Arc<Notify>, tasks: TaskTracker) {
     while let Ok((mut client, _)) = wire.accept().await {
         let broken = broken.clone();
         tasks.spawn(async move {
-            let mut server = TcpStream::connect(server).await.expect("the fake works");
-            client.set_nodelay(true).expect("the fake works");
-            server.set_nodelay(true).expect("the fake works");
+            let mut server = TcpStream::connect(server).await.expect("the fake publisher failed");
+            client.set_nodelay(true).expect("the fake publisher failed");
+            server.set_nodelay(true).expect("the fake publisher failed");
             tokio::select! {
-                // An end of either side is the other's to notice.
+                // Ignore errors. If one side closes, the other side detects it.
                 _ = copy_bidirectional(&mut client, &mut server) => {}
                 () = broken.notified() => {}
             }

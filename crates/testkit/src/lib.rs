@@ -1,7 +1,6 @@
-//! Fixtures shared by the tests of several crates: an HTTP receiver, a fake publisher service, a certificate
-//! authority, conditions with deadlines.
+//! Shared test fixtures: an HTTP receiver, a fake publisher service, a certificate authority and a polling helper.
 //!
-//! A dev-dependency only; nothing of the product uses it.
+//! This crate is only used as a dev-dependency.
 
 mod authority;
 mod condition;

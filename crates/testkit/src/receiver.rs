@@ -1,4 +1,5 @@
-//! A real HTTP/1.1 server on a free port, mostly of loopback, that answers as a test says and remembers every request.
+//! An HTTP/1.1 server for tests that returns scripted responses and records every request. It listens on a free port,
+//! on loopback by default.
 
 use std::{
     convert::Infallible,
@@ -19,7 +20,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-/// One request as it arrived.
+/// A recorded request.
 #[derive(Clone, Debug)]
 pub struct ReceivedRequest {
     pub method: Method,
@@ -40,18 +41,18 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// Answers each request with `answer`, then remembers the request.
+    /// Starts a server that responds to each request by calling `answer`, and then records the request.
     ///
     /// # Panics
-    /// If loopback has no free port.
+    /// Panics if no loopback port is free.
     pub async fn start(answer: impl Fn(&ReceivedRequest) -> Answer + Send + Sync + 'static) -> Self {
         Self::start_behind(None, answer).await
     }
 
-    /// The same behind TLS, if an acceptor is given. A failed handshake ends its connection alone.
+    /// Like [`Self::start`], but uses TLS if an acceptor is given. A failed handshake only closes that connection.
     ///
     /// # Panics
-    /// If loopback has no free port.
+    /// Panics if no loopback port is free.
     pub async fn start_behind(
         tls: Option<TlsAcceptor>,
         answer: impl Fn(&ReceivedRequest) -> Answer + Send + Sync + 'static,
@@ -59,10 +60,10 @@ impl Receiver {
         Self::start_at(Ipv4Addr::LOCALHOST, tls, answer).await
     }
 
-    /// The same on a free port of another address of this machine.
+    /// Like [`Self::start_behind`], but listens on the given local address.
     ///
     /// # Panics
-    /// If the machine does not have the address.
+    /// Panics if the address cannot be bound.
     pub async fn start_at(
         address: Ipv4Addr,
         tls: Option<TlsAcceptor>,
@@ -83,10 +84,10 @@ impl Receiver {
         Self { address, requests, connections, _accepting: AbortOnDropHandle::new(accepting) }
     }
 
-    /// Answers every request with this status.
+    /// Starts a server that responds to every request with `status`.
     ///
     /// # Panics
-    /// If loopback has no free port.
+    /// Panics if no loopback port is free.
     pub async fn answering(status: u16) -> Self {
         Self::start(move |_| answer_with(status, "answer")).await
     }
@@ -96,26 +97,28 @@ impl Receiver {
         self.address
     }
 
-    /// A URL of this receiver, without TLS.
+    /// Returns an `http` URL for this receiver.
     #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}/hook", self.address)
     }
 
-    /// Every request answered so far, in order of arrival.
+    /// Returns all requests handled so far, in order of arrival.
     #[must_use]
     pub fn requests(&self) -> Vec<ReceivedRequest> {
         self.requests.lock().clone()
     }
 
+    /// Returns the most recent request.
+    ///
     /// # Panics
-    /// If no request has arrived.
+    /// Panics if no request has arrived.
     #[must_use]
     pub fn last_request(&self) -> ReceivedRequest {
         self.requests.lock().last().cloned().expect("a request has arrived")
     }
 
-    /// Connections accepted so far.
+    /// Returns the number of connections accepted so far.
     #[must_use]
     pub fn connections(&self) -> usize {
         self.connections.load(Ordering::SeqCst)
@@ -132,7 +135,7 @@ where
     F: Fn(&ReceivedRequest) -> Answer + Send + Sync + 'static,
 {
     let service = service_fn(move |request| respond(request, handler.clone()));
-    // The client ends its connections as it likes; tests look at requests and answers.
+    // Ignore connection errors. Clients can disconnect at any time, and tests only check requests and responses.
     match tls {
         None => drop(http1::Builder::new().serve_connection(TokioIo::new(stream), service).await),
         Some(tls) => {
@@ -156,13 +159,13 @@ where
     Ok(answer)
 }
 
-/// An answer with this status and body.
+/// Builds a response with the given status and body.
 ///
 /// # Panics
-/// If there is no such status.
+/// Panics if `status` is not a valid HTTP status code.
 #[must_use]
 pub fn answer_with(status: u16, body: impl Into<Bytes>) -> Answer {
     let mut response = Response::new(Full::new(body.into()).boxed());
-    *response.status_mut() = StatusCode::from_u16(status).expect("a status of HTTP");
+    *response.status_mut() = StatusCode::from_u16(status).expect("invalid HTTP status code");
     response
 }
