@@ -1,5 +1,7 @@
-//! The way to a node: TCP, then TLS if the address says so. Finds out that the two sides do not agree about TLS before
-//! a call, and with it the key, is sent. A broken connection is made anew, to the next node if the last does not answer.
+//! Connects to a node over TCP, with TLS for `https` addresses.
+//!
+//! A TLS mismatch between client and server is detected before any call, and therefore any API key, is sent. A broken
+//! connection is reopened, failing over to the next node if the current one does not respond.
 
 use std::{
     fmt,
@@ -24,12 +26,12 @@ use tower::{ServiceExt, service_fn};
 
 use crate::{ConnectError, Options, endpoint, tls, tls::TlsError};
 
-/// Long enough for a lost packet to be sent again.
+/// Long enough for a lost packet to be retransmitted.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Socket = Either<TcpStream, TlsStream<TcpStream>>;
 
-/// The beginning of what the other side says to a client without TLS.
+/// The protocol indicated by the first bytes that the server sends.
 #[derive(Debug)]
 enum FirstBytes {
     Http2,
@@ -38,7 +40,7 @@ enum FirstBytes {
 }
 
 impl FirstBytes {
-    /// HTTP/2 begins with a frame of settings, whose length has a zero in front.
+    /// Classifies the bytes. HTTP/2 starts with a SETTINGS frame, and the first byte of its length is zero.
     fn of(bytes: &[u8]) -> Self {
         match bytes.first() {
             Some(0) => Self::Http2,
@@ -48,27 +50,27 @@ impl FirstBytes {
     }
 }
 
-/// Connects to one of the nodes of a cluster.
+/// A connector that fails over between the nodes of a cluster.
 #[derive(Clone)]
 pub(crate) struct NodeConnector {
     nodes: Arc<[KnownNode]>,
     /// Index of the node to try first.
     first: Arc<AtomicUsize>,
-    /// That node has taken a connection, and said nothing so far.
+    /// Whether that node has accepted a connection but sent no data yet.
     is_silent: Arc<AtomicBool>,
     tls: Option<TlsConnector>,
-    /// Longest wait for a greeting or a handshake.
+    /// The timeout for the TLS handshake and for the server's first bytes.
     limit: Duration,
 }
 
 struct KnownNode {
-    /// As it was given.
+    /// The address as the caller specified it.
     addr: String,
     endpoint: Endpoint,
 }
 
 impl NodeConnector {
-    /// Reads the addresses in `options`, and loads what is trusted if they are of ports with TLS.
+    /// Parses the addresses in `options` and loads the trusted CA certificates if they use TLS.
     pub(crate) fn new(options: &Options) -> Result<Self, ConnectError> {
         let node = |addr: &str| Ok(KnownNode { addr: addr.to_owned(), endpoint: endpoint(addr)? });
         let nodes: Arc<[KnownNode]> =
@@ -79,18 +81,18 @@ impl NodeConnector {
         }
         let tls = (encrypted > 0).then(|| tls::config(options.ca_pem.as_deref())).transpose()?;
         let tls = tls.map(|config| TlsConnector::from(Arc::new(config)));
-        // Clients with the same addresses spread over the nodes.
+        // Start at a random node to spread clients across the cluster.
         let random = usize::try_from(RandomState::new().hash_one(()) >> 33).unwrap_or_default();
         let first = Arc::new(AtomicUsize::new(random % nodes.len()));
-        // A node that starts, or waits to take a lost one's place, takes connections and says nothing.
+        // Fail over quickly, because a node that is starting or waiting to join accepts connections without responding.
         let limit = if nodes.len() > 1 { options.timeout.min(CONNECT_TIMEOUT) } else { options.timeout };
         Ok(Self { nodes, first, is_silent: Arc::default(), tls, limit })
     }
 
-    /// A channel that is connected to the first node that answers.
+    /// Connects to the first node that responds.
     ///
     /// # Errors
-    /// If none does: that of the node tried last.
+    /// Returns the last node's error if all nodes fail.
     pub(crate) async fn connect(&self) -> Result<Channel, ConnectError> {
         let mut tried = 1;
         loop {
@@ -98,24 +100,24 @@ impl NodeConnector {
             if connected.is_ok() || tried == self.nodes.len() {
                 return connected;
             }
-            self.pass_over();
+            self.skip_node();
             tried += 1;
         }
     }
 
-    /// A channel that connects when it is used; if there are several nodes, first to another one than before.
+    /// Returns a lazily connected channel that tries the next node first, if there are several.
     pub(crate) fn connect_elsewhere(&self) -> Channel {
-        self.pass_over();
+        self.skip_node();
         self.connect_lazily()
     }
 
-    /// For each of several nodes, a connector that tries this node first.
+    /// Returns one connector per node, each of which tries that node first. Returns none if there is only one node.
     pub(crate) fn of_each_node(&self) -> impl Iterator<Item = Self> {
         let indexes = (0..self.nodes.len()).filter(|_| self.nodes.len() > 1);
         indexes.map(|index| Self { first: Arc::new(index.into()), is_silent: Arc::default(), ..self.clone() })
     }
 
-    /// A channel that connects when it is used.
+    /// Returns a channel that connects on first use.
     pub(crate) fn connect_lazily(&self) -> Channel {
         let connector = self.clone();
         self.first().endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
@@ -128,17 +130,17 @@ impl NodeConnector {
         &self.nodes[self.first.load(Ordering::Relaxed) % self.nodes.len()]
     }
 
-    fn pass_over(&self) {
+    fn skip_node(&self) {
         self.first.fetch_add(1, Ordering::Relaxed);
         self.is_silent.store(false, Ordering::Relaxed);
     }
 
-    /// Connects to the first node, and waits for the greeting.
+    /// Connects to the current node and waits for its first bytes.
     async fn connect_first(&self) -> Result<Channel, ConnectError> {
         let (greeted, greeting) = oneshot::channel();
         let (connector, mut greeted) = (self.clone(), Some(greeted));
         let service = service_fn(move |uri: Uri| {
-            // Later connections are made by calls, which tell what went wrong.
+            // Only inspect the first connection. Reconnects are triggered by calls, which report their own errors.
             let (connector, mut greeted) = (connector.clone(), greeted.take());
             Box::pin(async move {
                 let socket = if greeted.is_some() {
@@ -148,7 +150,7 @@ impl NodeConnector {
                 };
                 let inspected = InspectReader::new(socket, move |bytes: &[u8]| {
                     if let Some(greeted) = greeted.take() {
-                        // Nobody waits for it any more: the client gave up.
+                        // The receiver is gone if the client has stopped waiting.
                         drop(greeted.send(FirstBytes::of(bytes)));
                     }
                 });
@@ -172,11 +174,11 @@ impl NodeConnector {
         }
     }
 
-    /// The first connection that can be made. Its node is the first to try again once it has said something: a node that takes
-    /// connections and stays silent is passed over the next time.
+    /// Tries each node in turn and returns the first successful connection. The next reconnect starts with the same
+    /// node, unless that node never sent any data.
     async fn dial_any(&self) -> Result<InspectReader<Socket, impl FnMut(&[u8]) + use<>>, StdError> {
         if self.is_silent.load(Ordering::Relaxed) {
-            self.pass_over();
+            self.skip_node();
         }
         let mut tried = 1;
         let socket = loop {
@@ -184,7 +186,7 @@ impl NodeConnector {
             if dialled.is_ok() || tried == self.nodes.len() {
                 break dialled?;
             }
-            self.pass_over();
+            self.skip_node();
             tried += 1;
         };
         self.is_silent.store(true, Ordering::Relaxed);
@@ -234,7 +236,7 @@ mod tests {
     const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 
     #[tokio::test]
-    async fn a_silent_node_is_passed_over_before_the_timeout_of_a_call() {
+    async fn unresponsive_node_is_skipped_before_the_call_timeout() {
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let serving = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = [&silent, &serving].map(|node| format!("http://{}", node.local_addr().unwrap())).join(",");
@@ -252,7 +254,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reconnect_leaves_a_silent_node_and_stays_with_one_that_speaks() {
+    async fn reconnect_skips_an_unresponsive_node_and_keeps_a_responsive_one() {
         let nodes = [
             TcpListener::bind("127.0.0.1:0").await.unwrap(),
             TcpListener::bind("127.0.0.1:0").await.unwrap(),

@@ -1,4 +1,4 @@
-//! Makes CloudEvents: the required attributes are always there, the data stays as it was given.
+//! A CloudEvent builder that fills in the required attributes and leaves the data unmodified.
 
 use std::collections::HashMap;
 
@@ -10,12 +10,12 @@ use fanfare_proto::cloudevents::v1::{
 use serde::de::IgnoredAny;
 use uuid::Uuid;
 
-/// Source of events that name none.
+/// The default `source` attribute.
 pub const DEFAULT_SOURCE: &str = "fanfare-cli";
 
-/// A CloudEvent in the making. Unless given, the id is a fresh UUIDv7 and the source `fanfare-cli`.
+/// A builder for a CloudEvent. The id defaults to a new UUIDv7 and the source to `fanfare-cli`.
 ///
-/// No `time` is set by itself: repeating a publish under the same id must give the same event.
+/// The builder does not set `time`, because publishing again with the same id must produce an identical event.
 #[derive(Clone, Debug)]
 pub struct EventBuilder {
     event: CloudEvent,
@@ -53,13 +53,13 @@ impl EventBuilder {
         self.attribute("subject", Attr::CeString(subject.into()))
     }
 
-    /// Decides the partition and the order in place of the subject.
+    /// Sets the key that determines partitioning and ordering. It takes precedence over the subject.
     #[must_use]
     pub fn partition_key(self, key: impl Into<String>) -> Self {
         self.attribute("partitionkey", Attr::CeString(key.into()))
     }
 
-    /// Names the schema version the data is meant for.
+    /// Sets the schema version that the data conforms to.
     #[must_use]
     pub fn dataschema(self, uri: impl Into<String>) -> Self {
         self.attribute("dataschema", Attr::CeUri(uri.into()))
@@ -71,7 +71,7 @@ impl EventBuilder {
         self
     }
 
-    /// Data as JSON text, kept byte for byte; refused if it is not JSON.
+    /// Sets the data to JSON text, preserved byte for byte. Fails if `text` is not valid JSON.
     pub fn json(mut self, text: impl Into<String>) -> Result<Self, serde_json::Error> {
         let text = text.into();
         serde_json::from_str::<IgnoredAny>(&text)?;
@@ -79,7 +79,7 @@ impl EventBuilder {
         Ok(self.attribute("datacontenttype", Attr::CeString("application/json".to_owned())))
     }
 
-    /// Data as bytes of the given media type.
+    /// Sets the data to bytes of the given media type.
     #[must_use]
     pub fn bytes(mut self, data: Bytes, content_type: impl Into<String>) -> Self {
         self.event.data = Some(Data::BinaryData(data));
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn required_attributes_are_there_and_ids_differ() {
+    fn builder_sets_required_attributes_and_unique_ids() {
         let (first, second) = (EventBuilder::new("a.b").build(), EventBuilder::new("a.b").build());
         assert_ne!(first.id, second.id);
         assert_eq!(Uuid::parse_str(&first.id).unwrap().get_version_num(), 7);
@@ -106,14 +106,14 @@ mod tests {
     }
 
     #[test]
-    fn json_is_kept_byte_for_byte_and_nothing_else_passes() {
+    fn json_is_preserved_and_invalid_json_is_rejected() {
         let text = "{ \"amount\": 1.50 }";
         let event = EventBuilder::new("a.b").json(text).unwrap().build();
         assert_eq!(event.data, Some(Data::TextData(text.to_owned())));
         let content_type = event.attributes["datacontenttype"].attr.clone();
         assert_eq!(content_type, Some(Attr::CeString("application/json".to_owned())));
         for bad in ["", "{", "{} {}", "nul"] {
-            assert!(EventBuilder::new("a.b").json(bad).is_err(), "{bad:?} was taken");
+            assert!(EventBuilder::new("a.b").json(bad).is_err(), "{bad:?} was accepted");
         }
     }
 }

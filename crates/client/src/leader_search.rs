@@ -1,5 +1,5 @@
-//! The search for the node that leads an account's partition, among the addresses that the client was given. Publishing goes on
-//! through any other node meanwhile, and for good if the leader is not among them.
+//! Searches the client's configured addresses for the leader of the account's partition. Publishing continues through
+//! the current node during the search, and stays there if the leader is not found.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::{
 
 use crate::Client;
 
-/// Least time between the starts of two searches, and the longest that one takes.
+/// The minimum interval between searches, and the timeout for each.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -21,7 +21,8 @@ pub(crate) struct LeaderSearch {
 }
 
 impl LeaderSearch {
-    /// Takes the news that the node of `client` forwards. Gives a client that is connected to the leader once a search has found one.
+    /// Handles a report that `client`'s node is forwarding events, and starts a search if one is due. Returns a client
+    /// connected to the leader once a search has found it.
     pub(crate) fn on_forwarded(&mut self, client: &Client) -> Option<Client> {
         let found = std::iter::from_fn(|| self.probes.try_join_next()).find_map(|ended| ended.ok()?);
         if found.is_none() && self.begun_at.is_none_or(|begun_at| begun_at.elapsed() >= INTERVAL) {
@@ -33,7 +34,7 @@ impl LeaderSearch {
     }
 }
 
-/// The client, if its node leads. A stream without events has one message.
+/// Returns `client` if its node is the leader. Even an empty stream receives one message, which includes the route.
 async fn probe(client: Client) -> Option<Client> {
     let mut responses = client.publisher().publish_stream(tokio_stream::empty()).await.ok()?.into_inner();
     (responses.message().await.ok()??.route() == PublishRoute::Direct).then_some(client)

@@ -1,13 +1,15 @@
-//! The client library: one connection to a node, with the key of one account.
+//! The Rust client for Fanfare. A [`Client`] holds one connection to a node and one account's API key.
 //!
-//! Cheap to clone; clones share the connection. Every unary call has a deadline. Any node of a cluster takes any call: a
-//! client that knows several connects to another one when its own is gone, and its streams move to the leader.
+//! Clients are cheap to clone, and clones share the connection. Every unary call has a deadline.
+//!
+//! Any node in a cluster can serve any call. A client with several addresses fails over when its node goes down, and
+//! moves its publish streams to the partition leader.
 
 mod connector;
 mod event_builder;
 mod leader_search;
 mod publish_stream;
-mod refusals;
+mod retries;
 pub mod time;
 mod tls;
 
@@ -34,53 +36,53 @@ use tonic::{
 use self::connector::NodeConnector;
 pub use event_builder::{DEFAULT_SOURCE, EventBuilder};
 pub use publish_stream::{Acknowledgement, PublishStream, Stored};
-pub use refusals::Wait;
+pub use retries::Wait;
 pub use tls::TlsError;
 
-/// Most bytes of one answer: a request's 4 MiB of events with room for what surrounds them.
+/// The maximum response size, which allows for 4 MiB of events plus overhead.
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 const FRAME_BYTES: u32 = 1 << 20;
-/// A machine that is gone says nothing. While calls are open, that is found out within the sum of these.
+/// While calls are open, a dead host is detected within the keepalive interval plus the keepalive timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection with its account's key, for the generated clients.
+/// An authenticated channel for use with the generated gRPC clients.
 pub type Service = InterceptedService<Channel, Authorization>;
 
-/// Address, credential and deadline of a connection.
+/// Connection options.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// `https://HOST:PORT`, or `http://HOST:PORT` without encryption. Several nodes of a cluster are separated by commas:
-    /// the connection is made to any of them, and after a break to the next that answers.
+    /// `https://HOST:PORT`, or `http://HOST:PORT` for plaintext. Separate several nodes with commas. The client
+    /// connects to any of them, and fails over to the next responsive node if the connection breaks.
     pub addr: String,
-    /// Certificate authorities in PEM that are trusted, instead of those of the system.
+    /// PEM-encoded CA certificates to trust instead of the system's.
     pub ca_pem: Option<String>,
-    /// Sent as `authorization: Bearer`; nothing is sent without one.
+    /// The API key, sent as `authorization: Bearer`. If `None`, the header is omitted.
     pub key: Option<String>,
-    /// Deadline of a unary call.
+    /// The timeout for a unary call.
     pub timeout: Duration,
 }
 
-/// Reasons why a connection cannot be made.
+/// An error from connecting to a node.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    #[error("{addr:?} is not the address of a node")]
+    #[error("{addr:?} is not a valid node address")]
     Address { addr: String },
-    #[error("some of the addresses {addr:?} have TLS and some have not")]
+    #[error("the addresses {addr:?} mix http and https")]
     MixedSchemes { addr: String },
-    #[error("the API key holds characters that no key has")]
+    #[error("the API key contains invalid characters")]
     Key,
-    #[error("the file of certificate authorities holds none in PEM form")]
+    #[error("the CA file is not a valid list of PEM certificates")]
     Authorities,
-    #[error("connect to {addr}")]
+    #[error("cannot connect to {addr}")]
     Unreachable { addr: String, source: tonic::transport::Error },
-    #[error("connect to {addr}: the port speaks TLS")]
+    #[error("cannot connect to {addr}: the server requires TLS")]
     Encrypted { addr: String },
-    #[error("connect to {addr}: the port does not answer as a node does")]
+    #[error("cannot connect to {addr}: the server did not respond like a Fanfare node")]
     Unanswered { addr: String },
-    #[error("connect to {addr}")]
+    #[error("cannot connect to {addr}")]
     Tls { addr: String, source: TlsError },
 }
 
@@ -94,8 +96,10 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects at once, so that a wrong address is told from a failing call. The key is sent with calls alone: never to
-    /// a port whose certificate was not verified, if the address is `https`.
+    /// Connects immediately, so that a wrong address is reported here and not by the first call.
+    ///
+    /// The API key is only sent with calls. For an `https` address, it is never sent before the server's certificate
+    /// has been verified.
     pub async fn connect(options: Options) -> Result<Self, ConnectError> {
         let authorization = Authorization::new(options.key.as_deref())?;
         let connector = NodeConnector::new(&options)?;
@@ -103,18 +107,19 @@ impl Client {
         Ok(Self { connector, channel, authorization, timeout: options.timeout })
     }
 
-    /// The same connection with another key.
+    /// Returns a client that shares this connection but uses another API key.
     pub fn with_key(&self, key: &str) -> Result<Self, ConnectError> {
         Ok(Self { authorization: Authorization::new(Some(key))?, ..self.clone() })
     }
 
-    /// The same client on a connection of its own, which is made by the first call: to the next node, if it knows several.
+    /// Returns a client with its own connection, which opens on first use. It tries the next node first, if there are
+    /// several.
     #[must_use]
     pub fn elsewhere(&self) -> Self {
         Self { channel: self.connector.connect_elsewhere(), ..self.clone() }
     }
 
-    /// The same client at each of its nodes; at none if it knows only one.
+    /// Returns one client per configured node, or none if there is only one node.
     fn of_each_node(&self) -> impl Iterator<Item = Self> {
         self.connector.of_each_node().map(|connector| Self {
             channel: connector.connect_lazily(),
@@ -123,13 +128,13 @@ impl Client {
         })
     }
 
-    /// Publishes one event; answers when it is committed. Safe to repeat with the same id and source.
+    /// Publishes one event and waits for it to commit. Retrying with the same id and source is safe.
     pub async fn publish(&self, event: CloudEvent) -> Result<v1::PublishResponse, Status> {
         let request = self.request(v1::PublishRequest { event: Some(event) });
         Ok(self.publisher().publish(request).await?.into_inner())
     }
 
-    /// Publishes events together; one result per event, in order.
+    /// Publishes a batch of events and returns one result per event, in order.
     pub async fn publish_batch(
         &self,
         events: Vec<CloudEvent>,
@@ -139,12 +144,12 @@ impl Client {
         Ok(response.results.into_iter().map(publish_stream::outcome).collect())
     }
 
-    /// Opens a stream for publishing many events in order; see [`PublishStream`].
+    /// Opens a [`PublishStream`] for publishing many events in order.
     pub async fn publish_stream(&self) -> Result<PublishStream, Status> {
         PublishStream::open(self.clone()).await
     }
 
-    /// Reads stored events, and follows new ones if the request says so.
+    /// Reads stored events and, if the request sets `follow`, continues with new ones.
     pub async fn read_events(
         &self,
         request: v1::ReadEventsRequest,
@@ -152,14 +157,14 @@ impl Client {
         Ok(self.reader().read_events(request).await?.into_inner())
     }
 
-    /// A request with this client's deadline.
+    /// Wraps `message` in a request with this client's timeout.
     pub fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.set_timeout(self.timeout);
         request
     }
 
-    /// A fresh `request_id`: a request that is sent again with it is carried out once.
+    /// Generates a `request_id`. Retries that use the same id are executed only once.
     #[must_use]
     pub fn request_id() -> String {
         uuid::Uuid::now_v7().to_string()
@@ -170,7 +175,7 @@ impl Client {
         self.timeout
     }
 
-    /// The connection itself, for calls with a codec of their own.
+    /// Returns the underlying channel, for calls that need a custom codec.
     #[must_use]
     pub fn service(&self) -> Service {
         InterceptedService::new(self.channel.clone(), self.authorization.clone())
@@ -232,7 +237,7 @@ impl Client {
     }
 }
 
-/// Adds the key to each call.
+/// An interceptor that adds the API key to each call.
 #[derive(Clone, Debug)]
 pub struct Authorization {
     bearer: Option<MetadataValue<Ascii>>,
@@ -260,13 +265,13 @@ impl Interceptor for Authorization {
 }
 
 fn endpoint(addr: &str) -> Result<Endpoint, ConnectError> {
-    let refused = || ConnectError::Address { addr: addr.to_owned() };
+    let invalid = || ConnectError::Address { addr: addr.to_owned() };
     let with_scheme = if addr.contains("://") { addr.to_owned() } else { format!("http://{addr}") };
-    let endpoint = Endpoint::from_shared(with_scheme).map_err(|_| refused())?;
+    let endpoint = Endpoint::from_shared(with_scheme).map_err(|_| invalid())?;
     if !matches!(endpoint.uri().scheme_str(), Some("http" | "https"))
         || endpoint.uri().host().is_none_or(str::is_empty)
     {
-        return Err(refused());
+        return Err(invalid());
     }
     Ok(endpoint
         .initial_stream_window_size(STREAM_WINDOW_BYTES)

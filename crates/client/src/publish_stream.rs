@@ -1,8 +1,8 @@
-//! Publishing along a stream: a bounded window, answers in order, and resending what a retry can cure.
+//! Streaming publish with flow control, ordered responses and automatic retries.
 //!
-//! An event that was refused retryably, and every later one the server held back for it, is sent again
-//! under the same identity and in the order of the first sending. Nothing new is sent meanwhile, so the
-//! events of one partition are committed in the order they were given.
+//! When an event is rejected with a retryable error, the server also rejects the later events for its partition. The
+//! client resends all of them with the same ids and in their original order, and sends nothing new in the meantime.
+//! Events within a partition are therefore committed in the order in which they were submitted.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,7 +12,7 @@ use std::{
 
 use fanfare_proto::{
     cloudevents::v1::CloudEvent,
-    v1::{self, publish_result::Outcome, publish_stream_response::Message as Answer},
+    v1::{self, publish_result::Outcome, publish_stream_response::Message as ResponseMessage},
 };
 use prost::Message;
 use tokio::{
@@ -26,36 +26,36 @@ use tonic_types::StatusExt;
 use crate::{
     Client,
     leader_search::LeaderSearch,
-    refusals::{Refusals, Wait},
+    retries::{RetryTracker, Wait},
 };
 
-/// Upper bound of unanswered requests, whatever window the server announces.
+/// The maximum number of in-flight requests, regardless of the server's window.
 const REQUESTS_IN_FLIGHT_MAX: usize = 1024;
-/// Window assumed until the node tells its own.
+/// The window to use until the server announces one.
 const FIRST_WINDOW: v1::PublishWindow = v1::PublishWindow { events: 100, bytes: 1 << 20 };
-/// Most events of one request.
+/// The maximum number of events in one request.
 const REQUEST_EVENTS_MAX: usize = 10_000;
-/// Upper bounds of one resent request, below the server's limits.
+/// The size limits for a resent request. Both are below the server's limits.
 const RESEND_BYTES_MAX: u64 = 2 << 20;
 const RESEND_EVENTS_MAX: u64 = 1_000;
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 
-/// A stream for publishing. Dropping the stream leaves the outcome of unacknowledged events unknown.
+/// A stream for publishing events in order. Dropping it leaves the outcome of unacknowledged events unknown.
 #[derive(Debug)]
 pub struct PublishStream {
     client: Client,
-    /// None after the connection broke, until the next request.
+    /// `None` from a disconnect until the next request.
     connection: Option<Connection>,
     in_flight: Inflight,
-    /// Events refused retryably, by ordinal, which is the order of the first sending.
+    /// Events to resend, keyed by ordinal so that they keep their original order.
     retry_queue: BTreeMap<u64, PendingEvent>,
     resend_at: Instant,
-    /// Time at which the oldest in-flight request became the oldest.
+    /// When the oldest in-flight request reached the front of the queue.
     oldest_sent_at: Instant,
-    /// Consecutive resends that were refused again; sets the backoff.
-    resends_refused: u32,
-    refusals: Refusals,
+    /// The number of consecutive rejected resends, which determines the backoff.
+    resends_rejected: u32,
+    retries: RetryTracker,
     search: LeaderSearch,
     acknowledged: VecDeque<Acknowledgement>,
     next_ordinal: u64,
@@ -65,20 +65,20 @@ pub struct PublishStream {
 /// The final outcome of one event.
 #[derive(Clone, Debug)]
 pub struct Acknowledgement {
-    /// The event's number on this stream: from 0, in the order given.
+    /// The event's zero-based position in the order of submission to this stream.
     pub ordinal: u64,
-    /// An error is the status that a single publish would have ended with.
+    /// The stored position, or the status that a unary publish would have returned.
     pub outcome: Result<Stored, Status>,
-    /// From the first sending to the answer.
+    /// The time from the first send to the final response.
     pub elapsed: Duration,
 }
 
-/// Position of a stored event.
+/// The position of a stored event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stored {
     pub partition: u32,
     pub offset: u64,
-    /// The event was committed here before.
+    /// Whether the event had already been committed at this position.
     pub duplicate: bool,
 }
 
@@ -86,15 +86,16 @@ pub struct Stored {
 struct Connection {
     requests: mpsc::Sender<v1::PublishStreamRequest>,
     responses: Streaming<v1::PublishStreamResponse>,
-    /// None until the node has told it.
+    /// `None` until the server announces it.
     window: Option<v1::PublishWindow>,
-    /// As of the newest message.
+    /// The route reported in the most recent response.
     route: v1::PublishRoute,
-    /// The node stops soon, or another one leads: what follows is sent through this client, once everything in flight is answered.
+    /// The client to switch to once all in-flight requests have completed. Set when the node is shutting down or the
+    /// leader has been found on another node.
     successor: Option<Client>,
 }
 
-/// Unanswered requests in the order of sending, with the sums of what they hold.
+/// The in-flight requests in send order, with their total event and byte counts.
 #[derive(Debug, Default)]
 struct Inflight {
     requests: VecDeque<InflightRequest>,
@@ -114,7 +115,7 @@ struct PendingEvent {
     ordinal: u64,
     event: CloudEvent,
     sent: Instant,
-    first_refused: Option<Instant>,
+    first_rejected: Option<Instant>,
 }
 
 impl PublishStream {
@@ -127,8 +128,8 @@ impl PublishStream {
             retry_queue: BTreeMap::new(),
             resend_at: Instant::now(),
             oldest_sent_at: Instant::now(),
-            resends_refused: 0,
-            refusals: Refusals::default(),
+            resends_rejected: 0,
+            retries: RetryTracker::default(),
             search: LeaderSearch::default(),
             acknowledged: VecDeque::new(),
             next_ordinal: 0,
@@ -136,28 +137,32 @@ impl PublishStream {
         })
     }
 
-    /// Resending ends `limit` after the first refusal of an event, or after nothing was committed for so long, instead of
-    /// 30 s. The last refusal is then final, and so is every further one until something is committed.
+    /// Sets the retry timeout, which defaults to 30 seconds.
+    ///
+    /// An event fails with its last error once `limit` has passed since its first rejection, or once the stream has
+    /// committed nothing for that long. In the latter case, further rejections are also final until an event commits.
     #[must_use]
     pub fn retry_for(mut self, limit: Duration) -> Self {
-        self.refusals.set_limit(limit);
+        self.retries.set_limit(limit);
         self
     }
 
-    /// Tells when the stream begins to wait for a node that commits nothing, and when that is over.
+    /// Subscribes to stall notifications. The value is `Some` while the stream is retrying without making progress.
     #[must_use]
     pub fn waits(&self) -> watch::Receiver<Option<Wait>> {
-        self.refusals.waits()
+        self.retries.waits()
     }
 
-    /// Sends events in one request as soon as the window has room, and gives their ordinals. They may
-    /// be at most 10,000 and hold at most 4 MiB together. Not cancel safe. An error is final for the stream: no
-    /// retry cures it, or none did in time.
+    /// Waits for capacity in the window, sends `events` in one request, and returns their ordinals. A request can
+    /// contain up to 10,000 events and 4 MiB. This method is not cancel safe.
+    ///
+    /// # Errors
+    /// Any error is fatal to the stream: it is either not retryable, or the retries have timed out.
     pub async fn send(&mut self, events: Vec<CloudEvent>) -> Result<Range<u64>, Status> {
         let bytes = events.iter().map(size_bytes).sum();
         while !(self.retry_queue.is_empty()
             && self.connection.as_ref().is_some_and(|connection| connection.successor.is_none())
-            && self.has_room(events.len() as u64, bytes))
+            && self.has_capacity(events.len() as u64, bytes))
         {
             self.step().await?;
         }
@@ -165,15 +170,15 @@ impl PublishStream {
         let now = Instant::now();
         let pending = (first..).zip(events);
         let pending: Vec<_> = pending
-            .map(|(ordinal, event)| PendingEvent { ordinal, event, sent: now, first_refused: None })
+            .map(|(ordinal, event)| PendingEvent { ordinal, event, sent: now, first_rejected: None })
             .collect();
         self.next_ordinal += pending.len() as u64;
         self.transmit(pending, bytes, false);
         Ok(first..self.next_ordinal)
     }
 
-    /// The next acknowledgement, not always in order of ordinals; none when nothing is outstanding.
-    /// Cancel safe. Errors as [`Self::send`].
+    /// Waits for the next acknowledgement, or returns `None` if no events are outstanding. Acknowledgements can arrive
+    /// out of order. This method is cancel safe, and fails like [`Self::send`].
     pub async fn next(&mut self) -> Result<Option<Acknowledgement>, Status> {
         loop {
             if let Some(acknowledgement) = self.acknowledged.pop_front() {
@@ -186,30 +191,30 @@ impl PublishStream {
         }
     }
 
-    /// The next acknowledgement that has arrived already. Acknowledgements wait in memory until they are polled, so a
-    /// long stream polls while it sends.
+    /// Returns an acknowledgement that has already arrived, without waiting. Acknowledgements are buffered in memory
+    /// until they are polled, so poll regularly while sending on a long-lived stream.
     pub fn try_next(&mut self) -> Option<Acknowledgement> {
         self.acknowledged.pop_front()
     }
 
-    /// Events that were sent and are not acknowledged.
+    /// Returns the number of events that have been sent but not acknowledged.
     #[must_use]
     pub fn outstanding(&self) -> u64 {
         self.in_flight.events + self.retry_queue.len() as u64
     }
 
-    /// The way of events from the present node to their leader, as the node told it last.
+    /// Returns whether the current node last reported handling events directly or forwarding them to the leader.
     #[must_use]
     pub fn route(&self) -> v1::PublishRoute {
         self.connection.as_ref().map(|connection| connection.route).unwrap_or_default()
     }
 
-    /// None until the node has told it on this connection.
+    /// Returns the window, or `None` if the server has not announced one on this connection.
     fn window(&self) -> Option<v1::PublishWindow> {
         self.connection.as_ref()?.window
     }
 
-    fn has_room(&self, events: u64, bytes: u64) -> bool {
+    fn has_capacity(&self, events: u64, bytes: u64) -> bool {
         if self.in_flight.requests.is_empty() {
             return true;
         }
@@ -219,7 +224,7 @@ impl PublishStream {
             && self.in_flight.bytes + bytes <= window.bytes
     }
 
-    /// Takes one answer, or sends again what is held once everything in flight is answered.
+    /// Processes one response, or resends queued events if no requests are in flight.
     async fn step(&mut self) -> Result<(), Status> {
         if self.in_flight.requests.is_empty() {
             sleep_until(self.resend_at).await;
@@ -233,16 +238,16 @@ impl PublishStream {
             Ok(Ok(None)) => self.disconnect(Status::unavailable("the node ended the stream")),
             Ok(Err(status)) => self.disconnect(status),
             Err(_) => {
-                // The machine may be gone, which its connection does not show.
+                // The host may be down even though the connection is still open.
                 self.client = self.client.elsewhere();
-                self.disconnect(Status::deadline_exceeded("no answer on the stream"))
+                self.disconnect(Status::deadline_exceeded("timed out waiting for a response on the stream"))
             }
         }
     }
 
     async fn resend(&mut self) -> Result<(), Status> {
         let successor = self.connection.as_mut().and_then(|connection| connection.successor.take());
-        let elsewhere = || self.refusals.suggest_another_node().then(|| self.client.elsewhere());
+        let elsewhere = || self.retries.suggest_another_node().then(|| self.client.elsewhere());
         if let Some(client) = successor.or_else(elsewhere) {
             (self.client, self.connection) = (client, None);
         }
@@ -279,8 +284,8 @@ impl PublishStream {
             events: events.iter().map(|pending| pending.event.clone()).collect(),
         };
         if let Some(connection) = &self.connection {
-            // The channel holds as many requests as may be in flight, so it is never full; a closed one
-            // shows as the end of the responses.
+            // The channel has capacity for every in-flight request, so it is never full. If it is closed, the response
+            // stream ends and reports the failure.
             drop(connection.requests.try_send(request));
         }
         if self.in_flight.requests.is_empty() {
@@ -292,18 +297,18 @@ impl PublishStream {
     }
 
     fn accept(&mut self, response: v1::PublishStreamResponse) -> Result<(), Status> {
-        let connection = self.connection.as_mut().expect("a response comes by a connection");
+        let connection = self.connection.as_mut().expect("responses only arrive while connected");
         connection.route = response.route();
         if connection.route == v1::PublishRoute::Forwarded && connection.successor.is_none() {
             connection.successor = self.search.on_forwarded(&self.client);
         }
         match response.message {
-            Some(Answer::Results(results)) => return self.settle_request(results),
-            Some(Answer::Window(window)) => connection.window = Some(window),
-            Some(Answer::Closing(_)) => {
+            Some(ResponseMessage::Results(results)) => return self.settle_request(results),
+            Some(ResponseMessage::Window(window)) => connection.window = Some(window),
+            Some(ResponseMessage::Closing(_)) => {
                 connection.successor.get_or_insert_with(|| self.client.elsewhere());
             }
-            // A kind that a later node sends.
+            // Ignore message types added by newer servers.
             None => {}
         }
         Ok(())
@@ -312,11 +317,11 @@ impl PublishStream {
     fn settle_request(&mut self, answer: v1::PublishStreamResults) -> Result<(), Status> {
         self.oldest_sent_at = Instant::now();
         let request =
-            self.in_flight.requests.pop_front().ok_or_else(|| protocol_error("an answer too many"))?;
+            self.in_flight.requests.pop_front().ok_or_else(|| protocol_error("unexpected response"))?;
         self.in_flight.events -= request.events.len() as u64;
         self.in_flight.bytes -= request.bytes;
         if request.sequence != answer.sequence {
-            return Err(protocol_error("an answer out of order"));
+            return Err(protocol_error("response out of order"));
         }
         let count = request.events.len();
         let results = match answer.first_position {
@@ -324,14 +329,14 @@ impl PublishStream {
             None => answer.results,
         };
         if count != results.len() {
-            return Err(protocol_error("an answer for another number of events"));
+            return Err(protocol_error("response has the wrong number of results"));
         }
         let queued_before = self.retry_queue.len();
         for (pending, result) in request.events.into_iter().zip(results) {
             self.settle(pending, result);
         }
         if self.retry_queue.len() == queued_before && count > 0 {
-            self.resends_refused = 0;
+            self.resends_rejected = 0;
         }
         Ok(())
     }
@@ -340,19 +345,19 @@ impl PublishStream {
         let now = Instant::now();
         let outcome = outcome(result);
         match &outcome {
-            Ok(_) => self.refusals.committed(),
-            Err(refusal) => {
-                if let Some(retry) = refusal.get_details_retry_info() {
-                    self.refusals.refused(refusal);
-                    if !self.refusals.are_final(refusal, pending.first_refused) {
-                        pending.first_refused.get_or_insert(now);
+            Ok(_) => self.retries.committed(),
+            Err(rejection) => {
+                if let Some(retry) = rejection.get_details_retry_info() {
+                    self.retries.rejected(rejection);
+                    if !self.retries.are_final(rejection, pending.first_rejected) {
+                        pending.first_rejected.get_or_insert(now);
                         self.hold(pending, retry.retry_delay);
                         return;
                     }
                 }
             }
         }
-        let outcome = outcome.map_err(|refusal| self.refusals.cause_of(refusal));
+        let outcome = outcome.map_err(|rejection| self.retries.cause_of(rejection));
         self.acknowledged.push_back(Acknowledgement {
             ordinal: pending.ordinal,
             outcome,
@@ -362,33 +367,33 @@ impl PublishStream {
 
     fn hold(&mut self, pending: PendingEvent, retry_after: Option<Duration>) {
         if self.retry_queue.is_empty() {
-            self.resends_refused += 1;
+            self.resends_rejected += 1;
         }
-        let delay = retry_after.unwrap_or_default().max(delay_after(self.resends_refused));
-        self.resend_at = self.resend_at.max(self.refusals.retry_at(delay));
+        let delay = retry_after.unwrap_or_default().max(delay_after(self.resends_rejected));
+        self.resend_at = self.resend_at.max(self.retries.retry_at(delay));
         self.retry_queue.insert(pending.ordinal, pending);
     }
 
-    /// Drops the connection. The outcome of in-flight events is unknown, so they are sent again on the next connection,
-    /// where the node recognizes committed ones by their identity.
+    /// Drops the connection and queues the in-flight events for resending. Their outcome is unknown, but the server
+    /// deduplicates any that were already committed.
     fn disconnect(&mut self, status: Status) -> Result<(), Status> {
         self.connection = None;
         let now = Instant::now();
         for request in std::mem::take(&mut self.in_flight).requests {
             for mut pending in request.events {
-                pending.first_refused.get_or_insert(now);
+                pending.first_rejected.get_or_insert(now);
                 self.retry_queue.insert(pending.ordinal, pending);
             }
         }
-        self.resends_refused += 1;
-        self.refusals.disconnected(&status);
+        self.resends_rejected += 1;
+        self.retries.disconnected(&status);
         let retry_after = retry_after(&status);
-        let delay = retry_after.unwrap_or_default().max(delay_after(self.resends_refused));
-        self.resend_at = self.refusals.retry_at(delay);
-        let oldest = self.retry_queue.values().filter_map(|pending| pending.first_refused).min();
+        let delay = retry_after.unwrap_or_default().max(delay_after(self.resends_rejected));
+        self.resend_at = self.retries.retry_at(delay);
+        let oldest = self.retry_queue.values().filter_map(|pending| pending.first_rejected).min();
         let waited = oldest.map(|oldest| now - oldest).unwrap_or_default();
         let helps = retry_after.is_some() || reconnect_helps(status.code());
-        if waited < self.refusals.limit() && helps { Ok(()) } else { Err(status) }
+        if waited < self.retries.limit() && helps { Ok(()) } else { Err(status) }
     }
 }
 
@@ -399,7 +404,7 @@ impl Connection {
         let opening = publisher.publish_stream(ReceiverStream::new(outgoing));
         let responses = timeout(client.timeout(), opening)
             .await
-            .map_err(|_| Status::deadline_exceeded("no answer when opening the stream"))??
+            .map_err(|_| Status::deadline_exceeded("timed out opening the stream"))??
             .into_inner();
         Ok(Self { requests, responses, window: None, route: v1::PublishRoute::Unspecified, successor: None })
     }
@@ -409,12 +414,12 @@ fn size_bytes(event: &CloudEvent) -> u64 {
     event.encoded_len() as u64
 }
 
-fn delay_after(refusals: u32) -> Duration {
-    RETRY_DELAY_MIN.saturating_mul(1 << refusals.saturating_sub(1).min(16)).min(RETRY_DELAY_MAX)
+fn delay_after(retries: u32) -> Duration {
+    RETRY_DELAY_MIN.saturating_mul(1 << retries.saturating_sub(1).min(16)).min(RETRY_DELAY_MAX)
 }
 
-/// Results of events that were committed one behind the other. A false count is found by the caller, so memory is bounded
-/// here.
+/// Expands a run of consecutive offsets into one result per event. The caller validates `count`, so it is only capped
+/// here to bound memory use.
 fn run(first: v1::Position, count: u32) -> Vec<v1::PublishResult> {
     let result = |offset| v1::PublishResult {
         outcome: Some(Outcome::Position(v1::Position { offset, ..first })),
@@ -424,7 +429,7 @@ fn run(first: v1::Position, count: u32) -> Vec<v1::PublishResult> {
     (first.offset..).take(count).map(result).collect()
 }
 
-/// The position of a stored event, or the status that a single publish would have ended with.
+/// Converts a result to the stored position, or to the status that a unary publish would have returned.
 pub(crate) fn outcome(result: v1::PublishResult) -> Result<Stored, Status> {
     match result.outcome {
         Some(Outcome::Position(v1::Position { partition, offset })) => {
@@ -434,7 +439,7 @@ pub(crate) fn outcome(result: v1::PublishResult) -> Result<Stored, Status> {
             let details = error.encode_to_vec().into();
             Err(Status::with_details(Code::from_i32(error.code), error.message, details))
         }
-        None => Err(protocol_error("a result that is neither a position nor an error")),
+        None => Err(protocol_error("result has neither a position nor an error")),
     }
 }
 
@@ -443,10 +448,10 @@ fn retry_after(status: &Status) -> Option<Duration> {
 }
 
 fn reconnect_helps(code: Code) -> bool {
-    // A cut connection shows as UNKNOWN or CANCELLED, depending on what noticed it first.
+    // A dropped connection surfaces as UNKNOWN or CANCELLED, depending on which layer detects it first.
     matches!(code, Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded)
 }
 
 fn protocol_error(what: &str) -> Status {
-    Status::internal(format!("the node broke the stream's protocol: {what}"))
+    Status::internal(format!("the node violated the stream protocol: {what}"))
 }

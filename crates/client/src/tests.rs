@@ -1,14 +1,14 @@
-//! Addresses and keys.
+//! Tests for address parsing and API key handling.
 
 use super::*;
 
 #[test]
-fn addresses_are_http_with_a_host_or_refused() {
+fn addresses_require_an_http_scheme_and_a_host() {
     for good in ["http://127.0.0.1:7070", "http://[::1]:7070/", "localhost:7070", "broker", "https://h"] {
-        assert!(endpoint(good).is_ok(), "{good} was refused");
+        assert!(endpoint(good).is_ok(), "{good} was rejected");
     }
     for bad in ["", "ftp://h", "http://", "http://a b", "/path"] {
-        assert!(matches!(endpoint(bad), Err(ConnectError::Address { .. })), "{bad} was taken");
+        assert!(matches!(endpoint(bad), Err(ConnectError::Address { .. })), "{bad} was accepted");
     }
 }
 

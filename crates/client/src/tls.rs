@@ -1,4 +1,4 @@
-//! Whom a client trusts, and why it does not.
+//! Client TLS configuration and errors.
 
 use std::{error::Error, io, sync::Arc};
 
@@ -11,10 +11,10 @@ use rustls::{
 
 use crate::ConnectError;
 
-/// Reasons why a port is not talked to over TLS. No call, and no key, was sent.
+/// An error from establishing a TLS connection. No call or API key has been sent.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TlsError {
-    #[error("the port answers without TLS")]
+    #[error("the server does not use TLS")]
     Plaintext,
     #[error("the certificate's issuer is not trusted")]
     UnknownIssuer,
@@ -22,11 +22,11 @@ pub enum TlsError {
     WrongName(CertificateError),
     #[error("the certificate expired at {0}")]
     Expired(Timestamp),
-    #[error("the certificate is not accepted: {0}")]
+    #[error("the certificate was rejected: {0}")]
     Certificate(CertificateError),
     #[error("the TLS handshake failed")]
     Handshake(#[source] Arc<io::Error>),
-    #[error("the TLS handshake did not end in time")]
+    #[error("the TLS handshake timed out")]
     Timeout,
 }
 
@@ -36,7 +36,7 @@ impl TlsError {
         match fault {
             Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => Self::Plaintext,
             Some(rustls::Error::InvalidCertificate(fault)) => match fault.clone() {
-                // A signature is bad when an authority was made anew under its old name.
+                // A bad signature usually means that the CA was recreated with the same name.
                 CertificateError::UnknownIssuer | CertificateError::BadSignature => Self::UnknownIssuer,
                 CertificateError::ExpiredContext { not_after, .. } => Self::Expired(timestamp(not_after)),
                 fault @ (CertificateError::NotValidForName
@@ -47,7 +47,7 @@ impl TlsError {
         }
     }
 
-    /// The error of this kind that led to `error`.
+    /// Finds the first `TlsError` in the source chain of `error`.
     pub(crate) fn in_chain<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a Self> {
         std::iter::successors(Some(error), |&error| error.source()).find_map(|error| error.downcast_ref())
     }
@@ -58,7 +58,8 @@ fn timestamp(time: UnixTime) -> Timestamp {
     Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX)
 }
 
-/// Trusts the authorities in `ca_pem`, else those that the operating system trusts, or those in `SSL_CERT_FILE`.
+/// Builds a configuration that trusts the CAs in `ca_pem`. Without `ca_pem`, it trusts the operating system's CAs, or
+/// those in `SSL_CERT_FILE` if that is set.
 pub(crate) fn config(ca_pem: Option<&str>) -> Result<ClientConfig, ConnectError> {
     let mut roots = RootCertStore::empty();
     match ca_pem {
@@ -71,7 +72,7 @@ pub(crate) fn config(ca_pem: Option<&str>) -> Result<ClientConfig, ConnectError>
                 return Err(ConnectError::Authorities);
             }
         }
-        // Systems have certificates that rustls does not read; a node that needs one of them has an unknown issuer.
+        // Skip system certificates that rustls cannot parse. A server that depends on one fails with an unknown issuer.
         None => drop(roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs)),
     }
     let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))

@@ -1,6 +1,6 @@
-//! Publishing along a stream against a fake node that refuses, cuts and breaks connections on request.
+//! Tests streaming publish against a fake node that injects rejections, stream errors and disconnects.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails is a test that fails")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
-/// Events `0..count` over three partitions.
+/// Creates event `number` in one of three partitions.
 fn event(number: u64) -> CloudEvent {
     EventBuilder::new("t").id(number.to_string()).partition_key((number % 3).to_string()).build()
 }
@@ -20,7 +20,7 @@ async fn open(fake: &FakePublisher) -> PublishStream {
     fake.serve().await.publish_stream().await.unwrap()
 }
 
-/// A stream through any of these nodes.
+/// Opens a stream to any of the given nodes.
 async fn open_any(addresses: &[String]) -> PublishStream {
     let timeout = Duration::from_secs(30);
     let options = Options { addr: addresses.join(","), ca_pem: None, key: None, timeout };
@@ -50,12 +50,12 @@ fn fake(window_events: u32) -> FakePublisher {
     fake
 }
 
-/// Each partition holds what was not given up, once, in the order it was given; results name the places.
-fn check(fake: &FakePublisher, acknowledged: &BTreeMap<u64, Acknowledgement>, count: u64, given_up: &[u64]) {
-    assert_eq!(fake.state().early_resumes, 0, "it begins again only when all is answered");
+/// Asserts that every event except the failed ones was stored exactly once, in order, at its acknowledged position.
+fn check(fake: &FakePublisher, acknowledged: &BTreeMap<u64, Acknowledgement>, count: u64, failed: &[u64]) {
+    assert_eq!(fake.state().early_resumes, 0, "the client must not resume with requests in flight");
     assert_eq!(acknowledged.keys().copied().collect::<Vec<_>>(), (0..count).collect::<Vec<_>>());
     for partition in 0..3 {
-        let kept = (0..count).filter(|number| number % 3 == partition && !given_up.contains(number));
+        let kept = (0..count).filter(|number| number % 3 == partition && !failed.contains(number));
         let kept: Vec<_> = kept.map(|number| number.to_string()).collect();
         assert_eq!(fake.state().logs[&u32::try_from(partition).unwrap()], kept);
     }
@@ -65,13 +65,13 @@ fn check(fake: &FakePublisher, acknowledged: &BTreeMap<u64, Acknowledgement>, co
                 let log = &fake.state().logs[&stored.partition];
                 assert_eq!(log[usize::try_from(stored.offset).unwrap()], number.to_string());
             }
-            Err(_) => assert!(given_up.contains(number), "{number} was given up"),
+            Err(_) => assert!(failed.contains(number), "event {number} failed"),
         }
     }
 }
 
 #[tokio::test]
-async fn unhindered_events_are_committed_in_order() {
+async fn events_are_committed_in_order() {
     for batch in [1, 3, 7] {
         let fake = fake(64);
         let acknowledged = publish(&fake, 50, batch).await;
@@ -81,7 +81,7 @@ async fn unhindered_events_are_committed_in_order() {
 }
 
 #[tokio::test]
-async fn retryable_refusal_is_resent_before_later_events() {
+async fn rejected_event_is_resent_before_later_events() {
     for batch in [1, 5] {
         let fake = fake(32);
         fake.state().refuse =
@@ -92,14 +92,14 @@ async fn retryable_refusal_is_resent_before_later_events() {
     }
 }
 
-/// Ids acknowledged as committed before.
+/// Returns the ids that were acknowledged as duplicates.
 fn duplicates(acknowledged: &BTreeMap<u64, Acknowledgement>) -> Vec<u64> {
     let known = |one: &Acknowledgement| one.outcome.as_ref().is_ok_and(|stored| stored.duplicate);
     acknowledged.iter().filter(|(_, one)| known(one)).map(|(number, _)| *number).collect()
 }
 
 #[tokio::test]
-async fn every_retryable_refusal_is_resent_and_stored_once() {
+async fn every_retryable_rejection_is_resent_and_stored_once() {
     let kinds = [
         (Code::ResourceExhausted, "OVERLOADED"),
         (Code::Unavailable, "NO_LEADER"),
@@ -125,7 +125,7 @@ async fn every_retryable_refusal_is_resent_and_stored_once() {
 }
 
 #[tokio::test]
-async fn final_refusal_skips_its_event_alone() {
+async fn permanent_rejection_skips_only_that_event() {
     let kinds = [
         (Code::InvalidArgument, "SCHEMA_VIOLATION"),
         (Code::AlreadyExists, "EVENT_CONFLICT"),
@@ -140,8 +140,8 @@ async fn final_refusal_skips_its_event_alone() {
         }
         let acknowledged = publish(&fake, 20, 4).await;
         check(&fake, &acknowledged, 20, &[5, 6]);
-        let refused = acknowledged[&5].outcome.as_ref().unwrap_err();
-        assert_eq!(refused.get_details_error_info().unwrap().reason, reason);
+        let rejected = acknowledged[&5].outcome.as_ref().unwrap_err();
+        assert_eq!(rejected.get_details_error_info().unwrap().reason, reason);
     }
     let fake = fake(32);
     fake.state().poison = ["5".to_owned()].into();
@@ -151,7 +151,7 @@ async fn final_refusal_skips_its_event_alone() {
 }
 
 #[tokio::test]
-async fn cut_stream_is_reopened_and_stores_nothing_twice() {
+async fn aborted_stream_is_reopened_and_stores_nothing_twice() {
     let mut overloaded = ErrorDetails::new();
     overloaded.set_retry_info(Some(Duration::from_millis(1)));
     let ends = [
@@ -166,18 +166,18 @@ async fn cut_stream_is_reopened_and_stores_nothing_twice() {
         let acknowledged = publish(&fake, 30, 2).await;
         check(&fake, &acknowledged, 30, &[]);
         assert_eq!(fake.state().streams, 3);
-        assert!(duplicates(&acknowledged).len() >= 2, "what the cuts hid was committed before");
+        assert!(duplicates(&acknowledged).len() >= 2, "events with lost responses were already committed");
     }
 }
 
 #[tokio::test]
-async fn stream_leaves_a_node_that_stops_soon_without_a_refusal() {
+async fn stream_moves_off_a_stopping_node_without_errors() {
     let fake = fake(16);
     fake.announce_stops(3);
     let acknowledged = publish(&fake, 90, 2).await;
     check(&fake, &acknowledged, 90, &[]);
     assert_eq!(fake.state().streams, 4);
-    assert!(duplicates(&acknowledged).is_empty(), "nothing is sent twice: every answer was waited for");
+    assert!(duplicates(&acknowledged).is_empty(), "a graceful handover must not resend events");
 }
 
 #[tokio::test]
@@ -187,11 +187,11 @@ async fn broken_connection_is_reopened_and_stores_nothing_twice() {
     let acknowledged = publish(&fake, 60, 2).await;
     check(&fake, &acknowledged, 60, &[]);
     assert_eq!(fake.state().streams, 4);
-    assert!(duplicates(&acknowledged).len() >= 2, "what was not answered had been committed");
+    assert!(duplicates(&acknowledged).len() >= 2, "events with lost responses were already committed");
 }
 
 #[tokio::test]
-async fn node_that_is_gone_is_passed_over_at_every_connection() {
+async fn dead_node_is_skipped_on_every_reconnect() {
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     for _ in 0..4 {
         let fake = fake(16);
@@ -204,11 +204,11 @@ async fn node_that_is_gone_is_passed_over_at_every_connection() {
 }
 
 #[tokio::test]
-async fn node_that_commits_nothing_is_left_for_another() {
+async fn stream_fails_over_from_a_node_that_commits_nothing() {
     let cut_off = fake(16);
     cut_off.state().refuse_every = Some(1);
     let cut_off_address = cut_off.listen().await;
-    // Streams begin at any of the two.
+    // Each stream starts at a random node, so repeat until one starts at the failing node.
     for _ in 0..64 {
         let fake = fake(16);
         let addresses = [cut_off_address.clone(), fake.listen().await];
@@ -219,7 +219,7 @@ async fn node_that_commits_nothing_is_left_for_another() {
             return;
         }
     }
-    panic!("no stream began at the node that commits nothing");
+    panic!("no stream started at the failing node");
 }
 
 #[tokio::test]
@@ -238,7 +238,7 @@ async fn final_status_ends_the_stream_with_its_reason() {
 #[tokio::test]
 async fn resends_stay_below_the_request_limits() {
     let fake = fake(5_000);
-    // All others are sent before it is answered; a third of them waits behind it.
+    // All later events are sent before the rejection arrives, and a third of them share its partition.
     fake.state().refuse = [("501".to_owned(), 1)].into();
     let acknowledged = publish(&fake, 4_000, 500).await;
     check(&fake, &acknowledged, 4_000, &[]);
@@ -254,7 +254,7 @@ async fn acknowledgements_can_be_polled_without_waiting() {
         stream.send(vec![event(number)]).await.unwrap();
         ordinals
             .extend(std::iter::from_fn(|| stream.try_next()).map(|acknowledgement| acknowledgement.ordinal));
-        assert!(number + 1 - ordinals.len() as u64 <= 4, "no more than is unanswered is left");
+        assert!(number + 1 - ordinals.len() as u64 <= 4, "only in-flight events may be unacknowledged");
     }
     while let Some(settled) = stream.next().await.unwrap() {
         ordinals.push(settled.ordinal);
@@ -286,27 +286,27 @@ async fn announced_event_window_is_respected() {
 }
 
 #[tokio::test]
-async fn a_lasting_refusal_is_given_up_with_its_cause_and_later_events_do_not_wait_again() {
+async fn retry_timeout_reports_the_root_cause_and_later_events_fail_fast() {
     let fake = fake(32);
     fake.state().refusal = refusal(Code::ResourceExhausted, "DISK_FULL", Some(1));
     fake.state().refuse = (0..11).map(|number: u64| (number.to_string(), u32::MAX)).collect();
     let mut stream = open(&fake).await.retry_for(Duration::from_millis(200));
     let waits = stream.waits();
-    let mut refused = async |numbers: std::ops::Range<u64>| {
+    let mut rejected = async |numbers: std::ops::Range<u64>| {
         let count = numbers.clone().count();
         stream.send(numbers.map(event).collect()).await.unwrap();
         for _ in 0..count {
             let outcome = stream.next().await.unwrap().unwrap().outcome;
             let reason = outcome.unwrap_err().get_details_error_info().unwrap().reason;
-            assert_eq!(reason, "DISK_FULL", "not what the protocol says of those behind");
+            assert_eq!(reason, "DISK_FULL", "expected the root cause instead of ABORTED_BEHIND");
         }
     };
-    refused(0..9).await;
+    rejected(0..9).await;
     assert!(waits.borrow().as_ref().is_some_and(|wait| wait.why.contains("DISK_FULL")));
-    refused(9..10).await;
-    assert_eq!(fake.state().refuse["9"], u32::MAX - 1, "it is tried once");
+    rejected(9..10).await;
+    assert_eq!(fake.state().refuse["9"], u32::MAX - 1, "the event must be attempted only once");
     fake.state().refuse.clear();
-    // Of the partition that is held back for the last refusal.
+    // This event goes to the partition that the last rejection blocked.
     stream.send(vec![event(12)]).await.unwrap();
     assert!(stream.next().await.unwrap().unwrap().outcome.is_ok());
     assert_eq!(*waits.borrow(), None);

@@ -1,6 +1,6 @@
-//! A client that does not agree with the other side about TLS, or does not trust it.
+//! Tests TLS mismatches and untrusted server certificates.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails is a test that fails")]
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-/// Longer than anything here takes on a busy machine.
+/// Generous enough for a heavily loaded machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 fn acceptor(pem: &PemCertificate) -> TlsAcceptor {
@@ -29,7 +29,7 @@ fn acceptor(pem: &PemCertificate) -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(config.with_single_cert(chain, key).unwrap()))
 }
 
-/// Accepts one connection, and gives what its client sent after the handshake.
+/// Accepts one connection in a task that returns the bytes received after the handshake.
 async fn serve(tls: TlsAcceptor) -> (SocketAddr, AbortOnDropHandle<Vec<u8>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -43,13 +43,13 @@ async fn serve(tls: TlsAcceptor) -> (SocketAddr, AbortOnDropHandle<Vec<u8>>) {
     (address, AbortOnDropHandle::new(serving))
 }
 
-async fn refusal(addr: String, ca_pem: Option<String>) -> ConnectError {
+async fn connect_error(addr: String, ca_pem: Option<String>) -> ConnectError {
     let key = Some("fanfare_sk_secret".to_owned());
     Client::connect(Options { addr, ca_pem, key, timeout: DEADLINE }).await.unwrap_err()
 }
 
 #[tokio::test]
-async fn certificate_that_is_not_trusted_gets_nothing() {
+async fn untrusted_server_receives_no_data() {
     let (trusted, unknown) = (Authority::new(), Authority::new());
     let cases = [
         (unknown.sign("localhost"), "issuer is not trusted"),
@@ -58,38 +58,38 @@ async fn certificate_that_is_not_trusted_gets_nothing() {
     ];
     for (pem, expected) in cases {
         let (address, received) = serve(acceptor(&pem)).await;
-        let error = refusal(format!("https://localhost:{}", address.port()), Some(trusted.pem())).await;
+        let error = connect_error(format!("https://localhost:{}", address.port()), Some(trusted.pem())).await;
         let ConnectError::Tls { source, .. } = error else { panic!("{error:?}") };
         assert!(source.to_string().contains(expected), "{source}");
-        assert!(received.await.unwrap().is_empty(), "nothing is sent to it");
+        assert!(received.await.unwrap().is_empty(), "an untrusted server must receive no data");
     }
 }
 
 #[tokio::test]
-async fn sides_that_disagree_about_tls_are_told_so() {
+async fn tls_mismatch_is_reported() {
     let authority = Authority::new();
     let (address, received) = serve(acceptor(&authority.sign("localhost"))).await;
-    let error = refusal(format!("http://{address}"), None).await;
+    let error = connect_error(format!("http://{address}"), None).await;
     assert!(matches!(&error, ConnectError::Encrypted { .. }), "{error:?}");
     assert!(received.await.unwrap().is_empty());
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let _serving = AbortOnDropHandle::new(TaskTracker::new().spawn(async move {
-        for answer in [&b"\0\0\0\x04\0\0\0\0\0"[..], b"HTTP/1.1 400 Bad Request\r\n\r\n", b""] {
+        for response in [&b"\0\0\0\x04\0\0\0\0\0"[..], b"HTTP/1.1 400 Bad Request\r\n\r\n", b""] {
             let (mut stream, _) = listener.accept().await.unwrap();
-            stream.write_all(answer).await.unwrap();
+            stream.write_all(response).await.unwrap();
             stream.shutdown().await.unwrap();
-            // What is left unread would reset the connection, and the answer could be lost.
+            // Read to the end first. Closing with unread data resets the connection, which could discard the response.
             drop(stream.read_to_end(&mut Vec::new()).await);
         }
     }));
-    let error = refusal(format!("https://{address}"), Some(authority.pem())).await;
+    let error = connect_error(format!("https://{address}"), Some(authority.pem())).await;
     assert!(matches!(&error, ConnectError::Tls { source: TlsError::Plaintext, .. }), "{error:?}");
     for _ in 0..2 {
-        let error = refusal(format!("http://{address}"), None).await;
+        let error = connect_error(format!("http://{address}"), None).await;
         assert!(matches!(&error, ConnectError::Unanswered { .. }), "{error:?}");
     }
-    let error = refusal(format!("https://{address}"), Some("no PEM".to_owned())).await;
+    let error = connect_error(format!("https://{address}"), Some("no PEM".to_owned())).await;
     assert!(matches!(error, ConnectError::Authorities), "{error:?}");
 }
