@@ -1,8 +1,8 @@
-//! The delivery log: which attempts are kept. Pure.
+//! Sampling for the delivery log. Performs no I/O.
 //!
-//! Every failure is kept, and ten deliveries a second of each subscription, while the account's budget lasts. Of a request with more
-//! deliveries than that, one is kept: the others have the same status and time. An attempt that is not kept is counted in the next record
-//! of its subscription.
+//! While an account is within its budget, the log keeps every failure and up to ten successful deliveries per second
+//! for each subscription. If a single request contains more than ten events, only one success is kept, because the
+//! others have the same status and time. Omitted attempts are counted in the subscription's next record.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -16,14 +16,14 @@ use serde::{Deserialize, Serialize};
 use crate::record::{self, ActivityRecord};
 
 const DELIVERIES_PER_SECOND: u32 = 10;
-/// Records that wait for the writer.
+/// The maximum size of the records buffered for the writer.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
-/// An account may spend this part of its budget at once.
+/// An account can spend `1 / BURST_DIVISOR` of its budget in one burst.
 const BURST_DIVISOR: u64 = 64;
-/// Time for which a count waits for the next record of its subscription.
+/// How long an omitted-attempt count is retained while its subscription writes no records.
 const OMITTED_KEPT_SECONDS: u64 = 3600;
 
-/// The way of a delivery.
+/// The account, subscription and sink that a delivery belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DeliveryRoute {
     pub account: AccountId,
@@ -31,18 +31,18 @@ pub struct DeliveryRoute {
     pub sink: SinkId,
 }
 
-/// A request to a sink that has ended.
+/// A completed request to a sink.
 pub struct SinkRequest<'a> {
     pub route: DeliveryRoute,
-    /// Its end.
+    /// The completion time.
     pub time: Timestamp,
     pub duration: Duration,
     pub events: &'a [Delivery],
-    /// One for each event.
+    /// One outcome per event, in the same order.
     pub outcomes: &'a [Outcome],
 }
 
-/// One try to deliver one event.
+/// One attempt to deliver one event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptRecord {
     pub time: Timestamp,
@@ -51,20 +51,20 @@ pub struct AttemptRecord {
     pub event: AttemptedEvent,
     pub outcome: AttemptOutcome,
     pub duration_us: u64,
-    /// HTTP status of the answer; 0 if there was none.
+    /// The HTTP response status, or 0 if there was no response.
     #[serde(default, skip_serializing_if = "is_default")]
     pub status: u16,
     #[serde(default, skip_serializing_if = "is_default")]
     pub failure: String,
-    /// The beginning of the answer to a failed request, where the operator lets it be shown.
+    /// The start of the response body for a failed request, if the operator allows it to be shown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub answer: String,
-    /// Attempts of the subscription since its last record that were not kept.
+    /// The number of attempts omitted since the subscription's previous record.
     #[serde(default, skip_serializing_if = "is_default")]
     pub omitted: u64,
 }
 
-/// Identity and place of an event, which its attempts outlive.
+/// The identity and position of an event. Attempt records can outlive the event itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptedEvent {
     pub id: String,
@@ -75,7 +75,8 @@ pub struct AttemptedEvent {
     pub append_time: Timestamp,
 }
 
-/// As [`Outcome`], of a request that was made. The order of the variants is stored in indexes.
+/// The [`Outcome`] of a request that was actually sent. Indexes store the discriminants, so do not reorder the
+/// variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AttemptOutcome {
@@ -86,21 +87,21 @@ pub enum AttemptOutcome {
     SinkDown,
 }
 
-/// Bytes of records that one account may write through one node in a period. They are spread over the period, so a busy hour
-/// does not leave the rest of the week without records.
+/// The number of record bytes that one account can write through one node per period. The budget refills continuously,
+/// so one busy hour cannot exhaust it for the rest of the week.
 #[derive(Clone, Copy, Debug)]
 pub struct AttemptBudget {
     pub bytes: u64,
     pub period_ms: u64,
 }
 
-/// Encoded records by account, each with the key that it is found by.
+/// Encoded records and their lookup keys, grouped by account.
 pub(crate) type KeyedRecords = BTreeMap<AccountId, Vec<(KeyHash, Vec<u8>)>>;
 
-/// Kept attempts until they are written.
+/// A buffer of sampled attempts that have not been written yet.
 pub(crate) struct AttemptBuffer {
     budget: AttemptBudget,
-    /// Bytes by which each account is ahead of its budget (a leaky bucket).
+    /// The level of each account's leaky bucket, in bytes.
     ahead: HashMap<AccountId, u64>,
     samples: HashMap<SubscriptionId, SampledSecond>,
     records: KeyedRecords,
@@ -181,7 +182,7 @@ impl AttemptBuffer {
             let is_kept = match outcome {
                 Outcome::Withheld => continue,
                 Outcome::Delivered { .. } if is_large && has_sample => false,
-                // Half of the budget and of the buffer is left to failures.
+                // Reserve half of the budget and half of the buffer for failures.
                 Outcome::Delivered { .. } => {
                     has_sample = true;
                     sample.deliveries = sample.deliveries.saturating_add(1);
@@ -207,7 +208,7 @@ impl AttemptBuffer {
         }
     }
 
-    /// The records since the last call, which was `passed` ago.
+    /// Removes and returns the buffered records. `passed` is the time since the previous call.
     pub(crate) fn take(&mut self, now: Timestamp, passed: Duration) -> KeyedRecords {
         let earned = (u128::from(self.budget.bytes) * passed.as_millis())
             .div_ceil(self.budget.period_ms.max(1).into());
@@ -246,12 +247,12 @@ pub(crate) mod tests {
         Outcome::Rejected { why: Failure::new(Failure::HTTP_STATUS, "no") }
     }
 
-    /// The counts of omitted attempts in the records that are kept of a hundred, in requests of ten.
+    /// Adds ten requests of ten attempts each and returns the `omitted` count of each record that was kept.
     fn kept(buffer: &mut AttemptBuffer, account: u8, time_ms: u64, outcome: Outcome) -> Vec<u64> {
         kept_of_requests(buffer, route(account), time_ms, &vec![outcome; 10])
     }
 
-    /// The same of ten requests with these outcomes.
+    /// Like [`kept`], but each of the ten requests has the given outcomes.
     fn kept_of_requests(
         buffer: &mut AttemptBuffer,
         route: DeliveryRoute,
@@ -276,7 +277,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn failures_are_all_kept_and_deliveries_above_ten_a_second_are_counted() {
+    fn all_failures_are_kept_and_successes_are_sampled() {
         let buffer = &mut AttemptBuffer::new(AttemptBudget { bytes: 1 << 30, period_ms: 1000 });
         assert_eq!(kept(buffer, 1, 0, failed()), [0; 100]);
         assert_eq!(kept(buffer, 1, 0, Outcome::OK), [0; 10]);
@@ -287,7 +288,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_budget_leaves_room_for_failures_and_for_others_and_comes_back() {
+    fn budget_is_per_account_reserves_capacity_for_failures_and_refills() {
         let buffer =
             &mut AttemptBuffer::new(AttemptBudget { bytes: 1200 * BURST_DIVISOR, period_ms: 64_000 });
         assert_eq!(kept(buffer, 1, 0, Outcome::OK).len(), 3);

@@ -1,4 +1,4 @@
-//! An error as an event that can be subscribed, in the shape of Twilio's schema `ErrorLogs.Error`.
+//! Converts errors to events that accounts can subscribe to, using Twilio's `ErrorLogs.Error` schema.
 
 use fanfare_catalog::{AccountView, EventTypeStatus, View};
 use fanfare_model::{EventIdHash, KeyHash, PartitionId};
@@ -14,7 +14,7 @@ use crate::errors::DueError;
 
 pub(crate) const TYPE: &str = "com.twilio.error-logs.error.logged";
 
-/// The event, and its partition; none if nobody would receive it.
+/// Builds the event for `error` and returns it with its partition. Returns `None` if no subscription would receive it.
 pub(crate) fn of(error: &DueError, id: EventIdHash, view: &View) -> Option<(PartitionId, RecordBatch)> {
     let account = &view
         .account(error.account)

@@ -1,6 +1,7 @@
-//! The error log: Twilio's codes, and its cadence for errors that repeat. Pure.
+//! The error log, which follows Twilio's error codes and its reporting schedule for repeated errors. Performs no I/O.
 //!
-//! Source: <https://www.twilio.com/docs/api/errors>, and "Event delivery and duplication" of Event Streams.
+//! Sources: <https://www.twilio.com/docs/api/errors> and "Event delivery and duplication" in the Event Streams
+//! documentation.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +12,11 @@ use serde::{Deserialize, Serialize};
 use crate::{attempts::DeliveryRoute, record::ActivityRecord};
 
 const INTERVAL_MS: u64 = 20 * 60 * 1000;
-/// Records that wait for the writer; beyond them a group is told at its next interval.
+/// The maximum number of records buffered for the writer. When the buffer is full, a group is reported at its next
+/// interval instead.
 const DUE_MAX: usize = 10_000;
 
-/// A code of Twilio's dictionary.
+/// A code from Twilio's error dictionary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ErrorCode {
     pub number: u32,
@@ -22,11 +24,11 @@ pub struct ErrorCode {
 }
 
 impl ErrorCode {
-    /// An event became a dead letter.
+    /// An event was dead-lettered.
     pub const GIVEN_UP: Self = Self::error(91300);
-    /// Retention overtook an event.
+    /// An event reached the retention limit before it was delivered.
     pub const EXPIRED: Self = Self::error(91301);
-    /// Retention is about to overtake an event.
+    /// An undelivered event is about to reach the retention limit.
     pub const EXPIRING: Self = Self::warning(91301);
 
     const fn error(number: u32) -> Self {
@@ -62,16 +64,16 @@ impl ErrorCode {
     }
 }
 
-/// Errors of one code in the deliveries of one subscription.
+/// A summary of one subscription's delivery errors with the same code.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorRecord {
     pub time: Timestamp,
     pub subscription: SubscriptionId,
     pub sink: SinkId,
     pub code: ErrorCode,
-    /// The words of the newest error.
+    /// The message of the most recent error.
     pub message: String,
-    /// Errors from `since` on, those of earlier records included.
+    /// The number of errors since `since`, including those reported in earlier records.
     pub count: u64,
     pub since: Timestamp,
 }
@@ -84,12 +86,12 @@ impl ActivityRecord for ErrorRecord {
     }
 }
 
-/// Errors with an equal key are counted together.
+/// The key by which errors are grouped and counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ErrorKey {
     pub(crate) route: DeliveryRoute,
     pub(crate) code: ErrorCode,
-    /// False of failures to deliver an error event: an event about those would fail in turn, for ever.
+    /// False for failures to deliver an error event. Publishing an event for those would create an endless loop.
     pub(crate) makes_event: bool,
 }
 
@@ -99,8 +101,8 @@ pub(crate) struct DueError {
     pub(crate) makes_event: bool,
 }
 
-/// Tells the first error of a group, the 10th, the 100th and so on, and what came since every 20 minutes. A group ends after 20
-/// minutes without an error.
+/// Aggregates repeated errors. A group is reported on its 1st, 10th, 100th error and so on, and every 20 minutes if it
+/// has new errors. It is removed after 20 minutes without an error.
 #[derive(Default)]
 pub(crate) struct ErrorGroups {
     groups: BTreeMap<ErrorKey, ErrorGroup>,
@@ -111,41 +113,46 @@ struct ErrorGroup {
     message: String,
     count: u64,
     since: Timestamp,
-    told_count: u64,
-    told_at: Timestamp,
+    reported_count: u64,
+    reported_at: Timestamp,
 }
 
 impl ErrorGroups {
     pub(crate) fn add(&mut self, key: ErrorKey, message: &str, now: Timestamp) {
-        let first =
-            || ErrorGroup { message: String::new(), count: 0, since: now, told_count: 0, told_at: now };
+        let first = || ErrorGroup {
+            message: String::new(),
+            count: 0,
+            since: now,
+            reported_count: 0,
+            reported_at: now,
+        };
         let group = self.groups.entry(key).or_insert_with(first);
         message.clone_into(&mut group.message);
         group.count += 1;
-        // Each warning of expiry is more urgent than the one before.
+        // Report every expiry warning, because each is more urgent than the last.
         let is_due = key.code == ErrorCode::EXPIRING || group.count == 10_u64.pow(group.count.ilog10());
         if is_due && self.due.len() < DUE_MAX {
-            self.due.push(group.tell(key, now));
+            self.due.push(group.report(key, now));
         }
     }
 
-    /// The records that are due.
+    /// Removes and returns the records that are due.
     pub(crate) fn take(&mut self, now: Timestamp) -> Vec<DueError> {
         self.groups.retain(|key, group| {
-            let (is_over, has_news) =
-                (now.millis_since(group.told_at) >= INTERVAL_MS, group.count > group.told_count);
-            if is_over && has_news && self.due.len() < DUE_MAX {
-                self.due.push(group.tell(*key, now));
+            let (is_over, has_new_errors) =
+                (now.millis_since(group.reported_at) >= INTERVAL_MS, group.count > group.reported_count);
+            if is_over && has_new_errors && self.due.len() < DUE_MAX {
+                self.due.push(group.report(*key, now));
             }
-            !is_over || has_news
+            !is_over || has_new_errors
         });
         std::mem::take(&mut self.due)
     }
 }
 
 impl ErrorGroup {
-    fn tell(&mut self, key: ErrorKey, time: Timestamp) -> DueError {
-        (self.told_count, self.told_at) = (self.count, time);
+    fn report(&mut self, key: ErrorKey, time: Timestamp) -> DueError {
+        (self.reported_count, self.reported_at) = (self.count, time);
         let ErrorKey { route: DeliveryRoute { account, subscription, sink }, code, makes_event } = key;
         let (message, count, since) = (self.message.clone(), self.count, self.since);
         DueError {
@@ -162,7 +169,7 @@ mod tests {
     use crate::attempts::tests::route;
 
     #[test]
-    fn each_failure_has_the_code_of_twilios_dictionary() {
+    fn failures_map_to_twilio_error_codes() {
         for (class, status, is_throttled, number) in [
             (Failure::TOO_OLD, 0, false, 91301),
             (Failure::HTTP_STATUS, 429, true, 91302),
@@ -188,17 +195,17 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_told_at_powers_of_ten_and_every_twenty_minutes() {
+    fn errors_are_reported_at_powers_of_ten_and_every_twenty_minutes() {
         let mut groups = ErrorGroups::default();
         let key = ErrorKey { route: route(1), code: ErrorCode::GIVEN_UP, makes_event: true };
-        for (minute, errors, told) in
+        for (minute, errors, reported) in
             [(0, 1005, &[1, 10, 100, 1000][..]), (19, 1, &[]), (20, 0, &[1006]), (40, 0, &[]), (41, 2, &[1])]
         {
             let now = Timestamp(minute * 60_000);
             (0..errors).for_each(|_| groups.add(key, "no", now));
             assert_eq!(
                 Vec::from_iter(groups.take(now).iter().map(|due| due.record.count)),
-                told,
+                reported,
                 "minute {minute}"
             );
         }

@@ -1,4 +1,4 @@
-//! The index of the delivery log: the labels that attempts have, and the label that leads a filter to its attempts. Pure.
+//! The delivery log index. Computes the labels of each attempt and the label to look up for a filter. Performs no I/O.
 
 use std::{ops::Range, sync::LazyLock};
 
@@ -11,19 +11,19 @@ use crate::{
     record::{self, RecordFilter},
 };
 
-/// The label of attempts whose time is further than [`USUAL_LAG_MS`] from that of their append.
+/// The label for attempts whose timestamp differs from their append time by more than [`USUAL_LAG_MS`].
 pub(crate) const LATE: KeyHash = KeyHash(0);
-/// Three rounds of the writer.
+/// Three writer intervals.
 pub(crate) const USUAL_LAG_MS: u64 = 1500;
 const ID_BYTES: usize = 34;
 
-/// The index that the partition of a stream is to be opened with.
+/// Returns the label index to use when opening a partition of `stream`.
 #[must_use]
 pub fn labels_of(stream: Stream) -> Option<LabelIndex> {
     (stream == Stream::Attempts).then(LabelIndex::of::<AttemptRecord>)
 }
 
-/// Chooses attempts; a part that is absent or empty chooses any.
+/// A filter on delivery attempts. An absent or empty criterion matches everything.
 #[derive(Clone, Debug, Default)]
 pub struct AttemptFilter {
     subscription: Option<String>,
@@ -32,7 +32,7 @@ pub struct AttemptFilter {
     outcomes: Vec<AttemptOutcome>,
 }
 
-/// The fields that attempts are found by, borrowed from the stored record at a fraction of the cost of decoding it.
+/// The indexed fields of an attempt. Borrowing them from the stored record is much cheaper than decoding it.
 struct AttemptHead<'a> {
     time: Timestamp,
     subscription: &'a str,
@@ -47,7 +47,7 @@ enum OutcomeClass {
     Only(AttemptOutcome),
 }
 
-/// `route` is the id of a subscription or of a sink, or empty for all.
+/// Computes a label. `route` is a subscription id, a sink id, or empty to match all.
 fn label(route: &str, class: OutcomeClass) -> KeyHash {
     let class = match class {
         OutcomeClass::Any => 1,
@@ -58,9 +58,9 @@ fn label(route: &str, class: OutcomeClass) -> KeyHash {
 }
 
 impl<'a> AttemptHead<'a> {
-    /// Relies on the order in which [`AttemptRecord`] writes its fields.
+    /// Parses a stored record. Depends on the order in which [`AttemptRecord`] serializes its fields.
     fn parse(stored: &'a [u8]) -> Option<Self> {
-        // No text of an event can contain this: its quotes would be escaped.
+        // This cannot match inside a JSON string, where the quotes would be escaped.
         static OUTCOME: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(br#","outcome":""#));
         let json = record::json(stored)?.strip_prefix(br#"{"time":"#)?;
         let (time, rest) = json.split_at(memchr::memchr(b',', json)?);
@@ -91,7 +91,7 @@ impl RecordLabels for AttemptRecord {
             let head = AttemptHead::parse(&stored.bytes)?;
             labels.push(stored.header.key);
             labels.extend((head.time.0.abs_diff(batch.append_time.0) > USUAL_LAG_MS).then_some(LATE));
-            // The attempts of one request follow each other.
+            // Attempts from the same request are adjacent, so add their shared labels only once.
             let request = (KeyHash::of(head.subscription), KeyHash::of(head.sink), head.outcome);
             if before.replace(request) != Some(request) {
                 labels.extend(head.labels());

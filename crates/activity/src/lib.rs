@@ -1,7 +1,8 @@
-//! The logs that an account reads: attempts to deliver, errors, and the audit of its changes. Each is a stream like `events`.
+//! Per-account delivery, error and audit logs. Each log is a stream, like `events`.
 //!
-//! Deliveries never wait for a record: a [`Recorder`] keeps attempts and errors in memory, and the [`ActivityWriter`] appends them
-//! twice a second, so a crash loses the last of them and no outcome. Audit records come from the catalog's state and survive.
+//! Logging never blocks delivery. A [`Recorder`] buffers attempts and errors in memory, and the [`ActivityWriter`]
+//! appends them twice per second. A crash can lose the most recent records, but does not affect delivery outcomes.
+//! Audit records are stored in the catalog until they are written, so they survive a crash.
 
 mod reader;
 mod recorder;

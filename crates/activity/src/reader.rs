@@ -1,4 +1,4 @@
-//! Lists of records, the newest first. A page looks through a limited part of its stream, so no call costs more than another.
+//! Lists records, newest first. Each page scans a limited part of the stream, which bounds the cost of a call.
 
 use std::{ops::Range, time::Duration};
 
@@ -13,39 +13,39 @@ use crate::{
     record::{self, ActivityRecord, RecordFilter},
 };
 
-/// Reads for one page: 4 to 12 MiB of the log.
+/// The maximum number of reads per page, which covers 4 to 12 MiB of the log.
 const READS_MAX: usize = 8;
-/// Size at which a page takes no further record.
+/// A page is full once it reaches this size.
 const PAGE_BYTES: usize = 1 << 20;
-/// Upper bound of the distance between the time of an attempt or an error and that of its append, clocks of nodes included.
+/// The maximum difference between the timestamp of an attempt or error and its append time, including clock skew.
 const APPEND_LAG_MS: u64 = 60_000;
-/// Longest wait of a list for audit records that are on their way.
+/// How long a listing waits for pending audit records to be written.
 const AUDIT_WAIT: Duration = Duration::from_secs(5);
 
-/// Reads the logs from this node's replicas.
+/// A reader for the activity logs on this node's replicas.
 pub struct ActivityReader<'a> {
     pub catalog: &'a Catalog,
     pub directory: &'a Directory,
 }
 
-/// A part of one account's log.
+/// A request for one page of an account's log.
 #[derive(Clone, Copy, Debug)]
 pub struct ActivityQuery {
     pub account: AccountId,
-    /// Inclusive.
+    /// The inclusive start time.
     pub from: Option<Timestamp>,
     pub before: Option<Timestamp>,
-    /// [`ActivityPage::next`] of the page before.
+    /// The [`ActivityPage::next`] value from the previous page.
     pub end: Option<Offset>,
-    /// At least 1.
+    /// The maximum number of records. Must be at least 1.
     pub limit: usize,
 }
 
 #[derive(Debug)]
 pub struct ActivityPage<R> {
-    /// Perhaps none, though there are more.
+    /// Can be empty even if more pages follow.
     pub records: Vec<R>,
-    /// None at the end of the list.
+    /// `None` on the last page.
     pub next: Option<Offset>,
 }
 
@@ -58,10 +58,10 @@ pub enum ActivityError {
 }
 
 impl ActivityReader<'_> {
-    /// One page of the records that the filter chooses.
+    /// Returns one page of records that match `filter`.
     ///
     /// # Errors
-    /// If the stream is not there or cannot be read, or a record cannot be decoded.
+    /// Fails if the stream is unavailable or unreadable, or if a record cannot be decoded.
     pub async fn list<R: ActivityRecord>(
         &self,
         query: ActivityQuery,
@@ -73,7 +73,8 @@ impl ActivityReader<'_> {
         Ok(page(&self.directory.recovered(R::PARTITION).await?, query, filter).await?)
     }
 
-    /// Lets a list show the changes that were acknowledged before it. A log that is full is shown as it is.
+    /// Waits until all previously acknowledged changes appear in the audit log. On timeout, for example because the log
+    /// is full, the listing proceeds without them.
     async fn wait_for_audit(&self, account: AccountId) {
         let newest =
             self.catalog.view().account(account).and_then(|view| view.audit.keys().next_back().copied());
@@ -90,7 +91,7 @@ async fn page<R: ActivityRecord>(
     filter: impl RecordFilter<R>,
 ) -> Result<ActivityPage<R>, ReadError> {
     let ActivityQuery { account, from, before, end, limit } = query;
-    // An audit record may wait for its append for any time.
+    // An audit record can be appended arbitrarily long after its timestamp.
     let appended_before = before.filter(|_| R::STREAM != Stream::Audit);
     let possible = offsets_within(partition, from, appended_before, APPEND_LAG_MS).await?;
     let usual = offsets_within(partition, from, appended_before, USUAL_LAG_MS).await?;
@@ -103,7 +104,7 @@ async fn page<R: ActivityRecord>(
         for stored in chunk.events.iter().filter(|stored| !filter.skips(stored, &times)) {
             let offsets = stored.offset..stored.offset.plus(1);
             let Some(record) = record::decode::<R>(&stored.bytes) else {
-                let detail = "a record is not of this program's format".to_owned();
+                let detail = "a record is in a format that this binary cannot decode".to_owned();
                 return Err(ReadError::DataLoss { partition: R::PARTITION, detail, offsets });
             };
             if !times.contains(&record.time()) || !filter.chooses(&record) {
@@ -120,7 +121,7 @@ async fn page<R: ActivityRecord>(
     Ok(ActivityPage { records, next: (possible.start < end).then_some(end) })
 }
 
-/// The records that were appended between two times, or up to `lag_ms` outside them.
+/// Returns the offsets appended between `from` and `before`, widening both bounds by `lag_ms`.
 async fn offsets_within(
     partition: &Partition,
     from: Option<Timestamp>,

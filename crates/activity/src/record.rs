@@ -1,4 +1,4 @@
-//! The stored form of a record: one byte of version, and JSON. The log's frames give length and checksum.
+//! The storage format for records: a version byte followed by JSON. Log frames provide the length and checksum.
 
 use std::ops::Range;
 
@@ -9,28 +9,28 @@ use serde::{Serialize, de::DeserializeOwned};
 
 const VERSION: u8 = 1;
 
-/// A record of one of the logs.
+/// A record in one of the activity logs.
 pub trait ActivityRecord: Serialize + DeserializeOwned {
     const STREAM: Stream;
-    /// Each of the streams has one partition.
+    /// Each activity stream has a single partition.
     const PARTITION: PartitionId = PartitionId { stream: Self::STREAM, index: 0 };
 
     fn time(&self) -> Timestamp;
 }
 
-/// Chooses records in three steps, the cheapest first. A closure is the last step alone.
+/// A record filter with three stages, from cheapest to most expensive. A closure implements only the last stage.
 pub trait RecordFilter<R> {
-    /// A label that every chosen record has.
+    /// Returns a label that every matching record has.
     fn label(&self) -> Option<KeyHash> {
         None
     }
 
-    /// True if the record need not be decoded.
+    /// Returns whether the record can be ruled out without decoding it.
     fn skips(&self, _stored: &StoredEvent, _times: &Range<Timestamp>) -> bool {
         false
     }
 
-    /// The verdict on a record that was not skipped.
+    /// Returns whether a decoded record matches.
     fn chooses(&self, record: &R) -> bool;
 }
 
@@ -51,11 +51,11 @@ impl ActivityRecord for AuditRecord {
 pub(crate) fn encode(record: &impl ActivityRecord) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(320);
     bytes.push(VERSION);
-    serde_json::to_writer(&mut bytes, record).expect("a record has only text keys");
+    serde_json::to_writer(&mut bytes, record).expect("records have only string keys");
     bytes
 }
 
-/// None of bytes that are no record of this version.
+/// Decodes a record. Returns `None` if it is malformed or has another version.
 pub(crate) fn decode<R: ActivityRecord>(bytes: &[u8]) -> Option<R> {
     serde_json::from_slice(json(bytes)?).ok()
 }
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn stored_forms_are_the_golden_ones() {
+    fn stored_records_match_the_golden_file() {
         check::<AttemptRecord>(0);
         check::<ErrorRecord>(1);
         check::<AuditRecord>(2);

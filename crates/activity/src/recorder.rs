@@ -1,4 +1,4 @@
-//! The handle by which deliveries tell what happened. It never waits for anything but its own short lock.
+//! The handle through which delivery records attempts and errors. It only ever blocks on its own short-lived locks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,18 +11,18 @@ use crate::{
     errors::{DueError, ErrorCode, ErrorGroups, ErrorKey},
 };
 
-/// Cheap to clone. The default records nothing.
+/// A handle for recording attempts and errors. Cheap to clone. The default recorder discards everything.
 #[derive(Clone, Default)]
 pub struct Recorder(Option<Arc<RecordBuffers>>);
 
 struct RecordBuffers {
-    /// None without a budget.
+    /// `None` if the budget is zero.
     attempts: Option<Mutex<AttemptBuffer>>,
     errors: Mutex<ErrorGroups>,
 }
 
 impl Recorder {
-    /// A recorder for an [`ActivityWriter`](crate::ActivityWriter).
+    /// Creates a recorder for an [`ActivityWriter`](crate::ActivityWriter) to drain.
     #[must_use]
     pub fn new(budget: AttemptBudget) -> Self {
         Self(Some(Arc::new(RecordBuffers {
@@ -31,7 +31,7 @@ impl Recorder {
         })))
     }
 
-    /// Records an attempt for each event of the request, and an error for each that failed.
+    /// Records an attempt for each event in the request, and an error for each event that failed.
     pub fn attempted(&self, request: &SinkRequest<'_>) {
         let Some(buffers) = &self.0 else { return };
         if let Some(attempts) = &buffers.attempts {
@@ -50,7 +50,7 @@ impl Recorder {
         }
     }
 
-    /// Records an error, of the stored `event` if it is about a single one.
+    /// Records an error. If it concerns a single event, `event` holds that event's stored bytes.
     pub fn error(
         &self,
         route: DeliveryRoute,

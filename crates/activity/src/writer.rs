@@ -1,4 +1,5 @@
-//! The task that appends records to their streams: attempts and errors of this node, and audit records while it leads the catalog.
+//! The background task that writes the activity logs. Every node writes its own attempts and errors, and the catalog
+//! leader also writes the audit records.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,16 +19,16 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const RETENTION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Longest wait for an append; outlasts an election.
+/// The append timeout, which is long enough to span an election.
 const APPEND_WAIT: Duration = Duration::from_secs(3);
-/// Size at which a batch takes no further record.
+/// A batch is full once it reaches this size.
 const BATCH_BYTES: usize = 256 << 10;
-/// Bytes of batches that wait for the next round after a failed append.
+/// The maximum total size of failed batches that are kept for a retry.
 const RETRY_BYTES_MAX: usize = 16 << 20;
-/// Least time between two warnings.
+/// The minimum interval between warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// One for each node.
+/// The activity log writer. Each node runs one.
 pub struct ActivityWriter {
     pub recorder: Recorder,
     pub catalog: Catalog,
@@ -37,6 +38,7 @@ pub struct ActivityWriter {
 
 impl ActivityWriter {
     /// Writes records and enforces the retention of their streams until `stop` is cancelled, then writes the remaining records.
+    /// Writes records until `stop` is cancelled, then flushes once more.
     pub async fn run(self, stop: CancellationToken) {
         let retention = [AttemptRecord::STREAM, ErrorRecord::STREAM, AuditRecord::STREAM]
             .map(|stream| self.directory.clone().enforce_retention(stream, RETENTION_CHECK_INTERVAL));
@@ -57,7 +59,7 @@ impl ActivityWriter {
                 && quiet_until <= written_at
             {
                 quiet_until = written_at + WARNING_INTERVAL;
-                tracing::warn!(%error, "failed to write to a log of accounts; audit records wait, and attempts and errors while a retry may help");
+                tracing::warn!(%error, "failed to write activity logs; attempts and errors may be lost, audit records are kept");
             }
             if is_last {
                 return;
@@ -65,7 +67,8 @@ impl ActivityWriter {
         }
     }
 
-    /// Answers the first error. Batches that a retry may cure stay in `unwritten`; their identities make the repeat safe.
+    /// Writes buffered attempts and errors, and returns the first append error. Batches that fail with a retryable
+    /// error stay in `unwritten`. Their record ids make the retry idempotent.
     async fn write_recorded(
         &self,
         passed: Duration,
@@ -84,7 +87,7 @@ impl ActivityWriter {
             batches.extend(batches_of(error.account, records).map(|batch| (ErrorRecord::PARTITION, batch)));
             batches.extend(error_event::of(&error, id, &view));
         }
-        // Errors go first where there is not room for all.
+        // Put errors first, so that they have priority in the retry buffer.
         batches.sort_by_key(|(partition, _)| *partition == AttemptRecord::PARTITION);
         let results = join_all(
             batches.iter().map(|(partition, batch)| append(&self.directory, *partition, batch.clone())),
@@ -100,7 +103,7 @@ impl ActivityWriter {
         results.into_iter().find_map(Result::err)
     }
 
-    /// Answers the first error.
+    /// Writes pending audit records and returns the first append error.
     async fn write_audit(&self) -> Option<AppendError> {
         let view = self.catalog.leads().then(|| self.catalog.view())?;
         let waiting: Vec<_> = view.accounts.values().filter(|account| !account.audit.is_empty()).collect();
@@ -109,11 +112,12 @@ impl ActivityWriter {
         let written: BTreeMap<_, _> = written
             .filter_map(|(view, _)| Some((view.account.id, *view.audit.keys().next_back()?)))
             .collect();
-        // After the appends: a crash between them has the records appended again, and the stream knows them by their numbers.
+        // Remove records from the catalog only after appending them. After a crash in between, they are appended again
+        // and deduplicated by record number.
         if !written.is_empty()
             && let Err(error) = self.catalog.audit_written(written).await
         {
-            tracing::debug!(%error, "failed to forget written audit records; the next round does");
+            tracing::debug!(%error, "failed to remove written audit records from the catalog, retrying");
         }
         results.into_iter().find_map(Result::err)
     }
@@ -137,11 +141,13 @@ impl ActivityWriter {
     }
 }
 
-/// Appends the record of a request that changes nothing in the catalog. A repeat of the request within the dedup window adds none.
-/// Like a change of the catalog, the request is not refused for a log that is full, damaged or not kept yet.
+/// Appends the audit record for a request that does not change the catalog. Repeats within the deduplication window add
+/// no further record.
+///
+/// As with catalog changes, the request succeeds even if the audit log is full, damaged or not created yet.
 ///
 /// # Errors
-/// If a retry may write the record.
+/// Fails only if a retry could write the record.
 pub async fn audit_request(directory: &Directory, request: &AuditRecord) -> Result<(), AppendError> {
     if directory.local(AuditRecord::PARTITION).is_err() {
         return Ok(());
@@ -151,7 +157,7 @@ pub async fn audit_request(directory: &Directory, request: &AuditRecord) -> Resu
     batch.push(&record::encode(request), EventIdHash::of(&request.name, &asked), KeyHash(0));
     match append(directory, AuditRecord::PARTITION, batch.finish()).await {
         Err(error) if !error.is_retryable() || matches!(error, AppendError::DiskFull { .. }) => {
-            tracing::warn!(%error, name = request.name, key = %request.actor.key, "failed to audit a request; it is carried out without a record");
+            tracing::warn!(%error, name = request.name, key = %request.actor.key, "failed to write an audit record, executing the request without one");
             Ok(())
         }
         appended => appended,
@@ -202,9 +208,9 @@ mod tests {
         reader::tests::{host, open},
     };
 
-    /// A leader that refuses as it is told, the last refusal first, and then takes everything.
+    /// A fake leader that returns the given errors in reverse order and then accepts every append.
     struct FailingLeader {
-        refusals: Mutex<Vec<AppendError>>,
+        failures: Mutex<Vec<AppendError>>,
         sent: Mutex<Vec<RecordBatch>>,
     }
 
@@ -212,12 +218,12 @@ mod tests {
         fn append(&self, append: RemoteAppend) -> BoxFuture<'static, Result<Appended, AppendError>> {
             self.sent.lock().push(append.batch);
             let appended = Appended { base: Offset(0), duplicates: Vec::new(), conflicts: Vec::new() };
-            Box::pin(std::future::ready(self.refusals.lock().pop().map_or(Ok(appended), Err)))
+            Box::pin(std::future::ready(self.failures.lock().pop().map_or(Ok(appended), Err)))
         }
     }
 
     #[tokio::test]
-    async fn a_record_is_sent_again_with_its_identity_while_a_retry_may_help() {
+    async fn retryable_failures_resend_the_record_with_the_same_id() {
         let (host, partition) = (host(Arc::new(ManualClock::at(1_000))), ErrorRecord::PARTITION);
         let catalog =
             Catalog::open(&host, ViewStorage::Memory(Default::default()), CatalogOptions::default())
@@ -226,11 +232,11 @@ mod tests {
         let remote = Location::Remote { leader: BrokerId(2), address: String::new() };
         let locations = [(AttemptRecord::PARTITION, Location::Local(open(&host).await)), (partition, remote)];
         let locations = watch::Sender::new(Arc::new(locations.into()));
-        let passing =
+        let transient =
             vec![AppendError::NotLeader { partition, leader: None }, AppendError::Unknown { partition }];
-        let lasting = vec![AppendError::Damaged { partition, offsets: Offset(0)..Offset(1) }];
-        for (refusals, sends) in [(passing, 3), (lasting, 1)] {
-            let leader = Arc::new(FailingLeader { refusals: refusals.into(), sent: Mutex::default() });
+        let permanent = vec![AppendError::Damaged { partition, offsets: Offset(0)..Offset(1) }];
+        for (failures, sends) in [(transient, 3), (permanent, 1)] {
+            let leader = Arc::new(FailingLeader { failures: failures.into(), sent: Mutex::default() });
             let writer = ActivityWriter {
                 recorder: Recorder::new(AttemptBudget { bytes: 0, period_ms: 1 }),
                 catalog: catalog.clone(),

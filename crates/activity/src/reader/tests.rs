@@ -1,4 +1,4 @@
-//! Lists of a log that has left memory and is far larger than a page may read.
+//! Tests listing a log that is no longer cached and is much larger than one page's read budget.
 
 use std::{path::Path, sync::Arc};
 
@@ -45,7 +45,7 @@ pub(crate) fn host(clock: Arc<ManualClock>) -> Host {
     Host::without_peers(store, environment)
 }
 
-/// The partition of the delivery log.
+/// Opens the delivery log partition.
 pub(crate) async fn open(host: &Host) -> Partition {
     let options = PartitionOptions {
         retention_ms: 1 << 40,
@@ -98,7 +98,7 @@ fn attempt(id: &str, second: u64, owner: u8, outcome: AttemptOutcome) -> Attempt
     }
 }
 
-/// A large delivery of the first route in each of 80 seconds, and a few other attempts.
+/// Creates a log with one large attempt per second on route 1 for 80 seconds, plus a few other attempts.
 async fn filled() -> Partition {
     let clock = Arc::new(ManualClock::at(FIRST_MS));
     let partition = open(&host(clock.clone())).await;
@@ -125,7 +125,7 @@ async fn filled() -> Partition {
     partition
 }
 
-/// The ids of all pages, and the number of pages.
+/// Reads all pages and returns the event ids and the page count.
 async fn list(partition: &Partition, mut query: ActivityQuery, filter: &AttemptFilter) -> (String, usize) {
     let (mut ids, mut pages) = (Vec::new(), 0);
     loop {
@@ -158,7 +158,7 @@ async fn rare_attempts_are_found_within_the_budget_of_one_page() {
         ),
         (ActivityQuery { account: quiet.account, ..always }, AttemptFilter::default(), ""),
     ] {
-        // The index is built in the background; the answer is the same without it.
+        // The index is built in the background. The results must be the same before it is ready.
         let indexed = async {
             loop {
                 let (ids, pages) = list(&partition, query, &filter).await;
@@ -174,18 +174,18 @@ async fn rare_attempts_are_found_within_the_budget_of_one_page() {
 }
 
 #[test]
-fn a_filter_judges_decoded_attempts_without_the_help_of_their_heads() {
+fn filter_matches_decoded_attempts_without_prefiltering() {
     let filter = AttemptFilter::new(Some(route(1).subscription), None, None, &[Retry]);
     let attempts = [attempt("a", 0, 1, Retry), attempt("a", 0, 2, Retry), attempt("a", 0, 1, Delivered)];
     assert_eq!(attempts.map(|attempt| filter.chooses(&attempt)), [true, false, false]);
 }
 
 #[test]
-fn labels_stay_as_stored_indexes_have_them() {
+fn stored_label_values_are_stable() {
     let sink = route(1).sink;
     for (outcomes, class) in [(&[][..], 1), (&[Retry, Rejected], 2), (&[Delivered], 3), (&[Retry], 4)] {
         let label = AttemptFilter::new(None, Some(sink), None, outcomes).label();
         let stored = KeyHash(KeyHash::of(&sink.to_string()).0 ^ class);
-        assert_eq!(label, Some(stored), "other labels need another RecordLabels::VERSION");
+        assert_eq!(label, Some(stored), "changing labels requires a new RecordLabels::VERSION");
     }
 }
