@@ -1,4 +1,4 @@
-//! Bound on the bytes of events that the node holds between reading a request and answering it.
+//! Admission control, which limits the total size of in-flight publish requests on a node.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::refusal::Refusal;
 
-/// Refuses at once when full: a queue here would only add latency to requests that are refused later.
+/// A byte budget that rejects requests immediately when exhausted. Queueing here would only delay their rejection.
 #[derive(Clone, Debug)]
 pub(crate) struct Admission {
     free_bytes: Arc<Semaphore>,
@@ -19,7 +19,8 @@ impl Admission {
         Self { free_bytes: Arc::new(Semaphore::new(permits)), limit_bytes }
     }
 
-    /// Takes `size_bytes` until the permit is dropped. A request larger than the limit is admitted alone.
+    /// Reserves `size_bytes` until the permit is dropped. A request larger than the limit is admitted only if nothing
+    /// else is in flight.
     pub(crate) fn admit(&self, size_bytes: usize) -> Result<OwnedSemaphorePermit, Refusal> {
         let permits = u32::try_from(size_bytes).unwrap_or(u32::MAX).clamp(1, self.limit_bytes);
         self.free_bytes.clone().try_acquire_many_owned(permits).map_err(|_| Refusal::Overloaded)
@@ -31,13 +32,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_above_the_limit_are_refused_until_a_permit_is_dropped() {
+    fn bytes_above_the_limit_are_rejected_until_a_permit_is_dropped() {
         let admission = Admission::new(100);
         let first = admission.admit(60).unwrap();
         assert!(matches!(admission.admit(41), Err(Refusal::Overloaded)));
         let second = admission.admit(40).unwrap();
         assert!(matches!(admission.admit(1), Err(Refusal::Overloaded)));
         drop((first, second));
-        assert!(admission.admit(1_000).is_ok(), "one oversized request alone is let in");
+        assert!(admission.admit(1_000).is_ok(), "an idle node admits an oversized request");
     }
 }

@@ -1,4 +1,4 @@
-//! Events on their way through the partitions: one record batch per partition, appended together.
+//! Groups published events into one record batch per partition and appends the batches concurrently.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,14 +15,14 @@ use crate::{
     validation::Checked,
 };
 
-/// Expected size of a batch, by which memory is reserved.
+/// The expected size of a batch, used to preallocate memory.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BatchSize {
     pub events: usize,
     pub bytes: usize,
 }
 
-/// Events of one account, validated against one view of the catalog, in the order in which they were added.
+/// A sequence of events from one account, validated against one catalog view.
 pub struct PublishBatch {
     view: Arc<AccountView>,
     expected: BatchSize,
@@ -31,7 +31,7 @@ pub struct PublishBatch {
 }
 
 impl PublishBatch {
-    /// Reserves as if `expected` were spread evenly over the account's partitions.
+    /// Creates a batch. Preallocation assumes that `expected` is spread evenly over the account's partitions.
     pub(crate) fn new(view: Arc<AccountView>, expected: BatchSize) -> Self {
         Self { view, expected, slots: Vec::with_capacity(expected.events), batches: Vec::new() }
     }
@@ -40,7 +40,7 @@ impl PublishBatch {
         &self.view
     }
 
-    /// Adds an event to the record batch of `partition`, which is where the account's shard routes the event's key.
+    /// Adds an event to the record batch for `partition`, which must be where the account's shard routes its key.
     pub(crate) fn add(&mut self, partition: u16, event: &[u8], checked: &Checked<'_, '_>) {
         let batch = match self.batches.iter().position(|(index, _)| *index == partition) {
             Some(batch) => batch,
@@ -56,7 +56,7 @@ impl PublishBatch {
         self.slots.push(Slot::Refused(Box::new(refusal)));
     }
 
-    /// Queues each record batch at its partition, in the producer's order.
+    /// Queues each record batch on its partition, preserving the producer's order.
     pub(crate) fn append(self, directory: &Directory, order: &mut StreamOrder) -> InflightBatch {
         let mut appends = Vec::with_capacity(self.batches.len());
         for (partition, builder) in self.batches {
@@ -64,7 +64,7 @@ impl PublishBatch {
             let pending = match directory.local(PartitionId::events(partition)) {
                 Ok(handle) => handle.append_in_order(order.of_partition(partition), builder.finish()),
                 Err(not_here) => {
-                    // No partition saw the batch, so only this order keeps later events behind it.
+                    // The partition never received this batch, so later events have to be blocked here.
                     order.hold([partition]);
                     Err(not_here.into())
                 }
@@ -85,7 +85,7 @@ impl PublishBatch {
     }
 }
 
-/// A batch that is queued at its partitions and not known to be committed.
+/// A batch that has been queued on its partitions but may not have committed yet.
 #[derive(Default)]
 pub struct InflightBatch {
     slots: Vec<Slot>,
@@ -101,7 +101,8 @@ struct PartitionAppend {
 }
 
 impl InflightBatch {
-    /// Waits for every partition's answer; what has none after `wait_max` is of unknown outcome.
+    /// Waits for the result from every partition. Appends that are still pending after `wait_max` have an unknown
+    /// outcome.
     pub(crate) async fn outcome(self, wait_max: Duration) -> BatchOutcome {
         let deadline = Instant::now() + wait_max;
         let mut partitions = Vec::with_capacity(self.appends.len());

@@ -1,4 +1,4 @@
-//! Publishing, whatever the protocol: from raw events to the outcome of each.
+//! The protocol-independent publish path, from raw events to per-event outcomes.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -24,41 +24,41 @@ use crate::{
     validation::{Checked, SchemaRef, Validation},
 };
 
-/// Longest wait of a publish for its commit; after that its outcome is unknown.
+/// How long a publish waits for its commit before the outcome is reported as unknown.
 const COMMIT_WAIT_MAX: Duration = Duration::from_secs(30);
-/// Data validated before other tasks of the thread get their turn.
+/// The number of bytes to validate before yielding to other tasks.
 const VALIDATED_BYTES_PER_TURN: usize = 128 << 10;
 
-/// Limits of publishing on one node.
+/// The per-node limits on publishing.
 #[derive(Clone, Copy, Debug)]
 pub struct IngestLimits {
-    /// Bytes of one event.
+    /// The maximum size of one event.
     pub event_bytes_max: usize,
-    /// Bytes of the events of one request.
+    /// The maximum total size of the events in one request.
     pub request_bytes_max: usize,
-    /// Bytes of all requests of the node that are read and not yet answered.
+    /// The maximum total size of all in-flight requests on the node.
     pub inflight_bytes_max: u32,
-    /// Unanswered events of one stream.
+    /// The maximum number of unacknowledged events per stream.
     pub stream_window_events: u32,
-    /// Unanswered bytes of one stream.
+    /// The maximum number of unacknowledged bytes per stream.
     pub stream_window_bytes: u32,
-    /// Documents of the schemas that are kept compiled.
+    /// The capacity of the compiled schema cache, measured by the size of the schema documents.
     pub schema_cache_bytes: usize,
 }
 
-/// Parts of the node that publishing and reading stand on.
+/// The dependencies of [`Ingest`] and [`EventReader`](crate::EventReader).
 #[derive(Clone)]
 pub struct IngestParts {
     pub catalog: Catalog,
     pub directory: Directory,
     pub environment: Environment,
-    /// Owner of the tasks of open streams.
+    /// Tracks the tasks that serve open streams.
     pub tasks: TaskTracker,
-    /// Ends open streams when cancelled; batches appended before are still answered.
+    /// Closes open streams when cancelled. Batches that were already appended still get a response.
     pub stop: CancellationToken,
 }
 
-/// Publishes for every protocol of this node. Cheap to clone.
+/// The publishing service shared by all protocols on this node. Cheap to clone.
 #[derive(Clone)]
 pub struct Ingest {
     shared: Arc<Shared>,
@@ -81,25 +81,27 @@ impl Ingest {
         Self { shared: Arc::new(Shared { parts, limits, admission, schemas, metrics }) }
     }
 
-    /// Publishes events, each the bytes of an `io.cloudevents.v1.CloudEvent`, and answers when each is committed or
-    /// refused, in the order of `events`. Dropping the future leaves the outcome unknown; repeat with the same ids.
+    /// Publishes `events`, each an encoded `io.cloudevents.v1.CloudEvent`, and waits until all are committed or
+    /// rejected. Returns the outcomes in the same order.
+    ///
+    /// Dropping the future leaves the outcomes unknown. In that case, retry with the same ids.
     pub async fn publish<'event>(
         &self,
         tenant: Tenant,
         events: impl ExactSizeIterator<Item = &'event [u8]> + Clone,
     ) -> Vec<PublishOutcome> {
         let expected = BatchSize { events: events.len(), bytes: events.clone().map(<[u8]>::len).sum() };
-        let refuse_all = |refusal: &Refusal| {
+        let reject_all = |refusal: &Refusal| {
             self.shared.metrics.refuse(refusal, expected.events);
             vec![Err(refusal.clone()); expected.events]
         };
         let _permit = match self.admit(expected.bytes) {
             Ok(permit) => permit,
-            Err(refusal) => return refuse_all(&refusal),
+            Err(refusal) => return reject_all(&refusal),
         };
         let mut batch = match self.account(tenant) {
             Ok(view) => PublishBatch::new(view, expected),
-            Err(refusal) => return refuse_all(&refusal),
+            Err(refusal) => return reject_all(&refusal),
         };
         let mut order = StreamOrder::default();
         self.add(&mut batch, events, &mut order).await;
@@ -108,14 +110,14 @@ impl Ingest {
         (0..outcome.len()).map(|index| outcome.event(index)).collect()
     }
 
-    /// Waits until each event of the batch is committed or refused, or its outcome is called unknown.
+    /// Waits until every event in the batch is committed, is rejected, or times out with an unknown outcome.
     pub async fn outcome(&self, batch: InflightBatch) -> BatchOutcome {
         let outcome = batch.outcome(COMMIT_WAIT_MAX).await;
         self.shared.metrics.record(&outcome);
         outcome
     }
 
-    /// True if this node leads the first partition of the tenant's events, false if another does; none during an election.
+    /// Returns whether this node leads the tenant's first event partition, or `None` if the leader is unknown.
     #[must_use]
     pub fn leads(&self, tenant: Tenant) -> Option<bool> {
         let index = *self.account(tenant).ok()?.account.shard.partitions.first()?;
@@ -131,10 +133,10 @@ impl Ingest {
         &self.shared.metrics
     }
 
-    /// Memory for `size_bytes` of events between reading a request and answering it; given back when dropped.
+    /// Reserves memory for `size_bytes` of in-flight events until the permit is dropped.
     ///
     /// # Errors
-    /// [`Refusal::Overloaded`] if the node holds as much as it may.
+    /// Returns [`Refusal::Overloaded`] if the node has reached its in-flight limit.
     pub fn admit(&self, size_bytes: usize) -> Result<OwnedSemaphorePermit, Refusal> {
         self.shared.admission.admit(size_bytes)
     }
@@ -144,20 +146,20 @@ impl Ingest {
         &self.shared.limits
     }
 
-    /// Owner of the tasks of open streams.
+    /// Returns the tracker for the tasks that serve open streams.
     #[must_use]
     pub fn tasks(&self) -> &TaskTracker {
         &self.shared.parts.tasks
     }
 
-    /// Ends open streams when cancelled.
+    /// Returns the token that closes open streams when cancelled.
     #[must_use]
     pub fn stop(&self) -> &CancellationToken {
         &self.shared.parts.stop
     }
 
-    /// Validates events and adds each to the batch, as routed or refused; events of partitions that `order` holds are
-    /// refused as behind.
+    /// Validates each event and adds it to the batch as either routed or rejected. Events for a partition that `order`
+    /// has blocked are rejected with [`Refusal::Behind`].
     pub(crate) async fn add<'event>(
         &self,
         batch: &mut PublishBatch,
@@ -170,7 +172,7 @@ impl Ingest {
         let mut validated_bytes = 0;
         for event in events {
             let mut checked = validation.check(event);
-            if checked.as_ref().is_err_and(Refusal::is_by_catalog) && newer.get().is_none() {
+            if checked.as_ref().is_err_and(Refusal::depends_on_catalog) && newer.get().is_none() {
                 match self.newer(&view).await {
                     Ok(found) => {
                         validation =
@@ -207,14 +209,15 @@ impl Ingest {
         }
     }
 
-    /// The account as every acknowledged change has left it: a change through another node may be on its way here.
+    /// Returns a view of the account that includes every acknowledged change. The local view can lag behind a change
+    /// made through another node.
     async fn newer(&self, known: &Arc<AccountView>) -> Result<Arc<AccountView>, Refusal> {
         let catalog = &self.shared.parts.catalog;
         catalog.ensure_linearizable().await.map_err(|_| Refusal::CatalogBehind)?;
         Ok(catalog.view().account(known.account.id).unwrap_or(known).clone())
     }
 
-    /// The tenant's part of the newest catalog.
+    /// Returns the tenant's account from the latest local catalog view.
     pub(crate) fn account(&self, tenant: Tenant) -> Result<Arc<AccountView>, Refusal> {
         self.shared.parts.catalog.view().account(tenant.account()).cloned().ok_or(Refusal::Draining)
     }
@@ -223,7 +226,7 @@ impl Ingest {
         &self.shared.parts.directory
     }
 
-    /// `last` is the schema of the event before: neighbours mostly share it.
+    /// Validates the event's data. `last` caches the previous event's schema, which is usually the same.
     async fn validate_data<'view>(
         &self,
         checked: &Checked<'_, 'view>,
@@ -242,7 +245,7 @@ impl Ingest {
         })
     }
 
-    /// Takes a compiled schema from the cache, or compiles it off the runtime's threads.
+    /// Returns a compiled schema from the cache, or compiles it on a blocking thread.
     async fn compiled(&self, schema: SchemaRef<'_>) -> Result<Arc<CompiledSchema>, Refusal> {
         let document = schema.document();
         if let Some(compiled) = self.shared.schemas.cached(document) {

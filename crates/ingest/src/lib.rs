@@ -1,9 +1,11 @@
-//! Events in and out, whatever the protocol: validate, route by key, admit by bytes, append, acknowledge on commit; and
-//! read committed events back.
+//! Protocol-independent event publishing and reading.
 //!
-//! [`Ingest`] publishes, alone or along a [`PublishSession`] that keeps a producer's order; [`EventReader`] reads. No
-//! wire format but the events' own is known here. An event's bytes are the producer's: they are scanned in place, never
-//! re-encoded, and copied once. Nothing is answered as committed that a partition has not committed.
+//! [`Ingest`] admits events by size, validates them, routes them by key and appends them. It acknowledges an event only
+//! after the partition has committed it. A [`PublishSession`] preserves a producer's order across requests, and
+//! [`EventReader`] reads committed events.
+//!
+//! The event encoding is the only wire format that this crate handles. A producer's bytes are scanned in place, copied
+//! once, and never re-encoded.
 
 mod ingest;
 mod session;

@@ -1,4 +1,4 @@
-//! Counts of published events by their outcome, kept for each batch as a whole.
+//! Counters of published events by outcome, updated once per batch.
 
 use std::{
     collections::BTreeMap,
@@ -13,16 +13,16 @@ use crate::{
     refusal::Refusal,
 };
 
-/// Numbers of one node since its start.
+/// The publish metrics for one node since startup.
 #[derive(Debug, Default)]
 pub struct PublishMetrics {
     committed: AtomicU64,
     duplicates: AtomicU64,
-    /// Bytes of events that partitions have taken, repeats included.
+    /// The total size of the events that partitions accepted, including duplicates.
     taken_bytes: AtomicU64,
-    /// Time from the append of a record batch to its commit or refusal.
+    /// The time from appending a record batch to its commit or rejection.
     pub commits: Histogram,
-    /// By the reason's name.
+    /// Rejection counts, keyed by reason.
     refused: Mutex<BTreeMap<&'static str, u64>>,
 }
 
@@ -32,19 +32,19 @@ impl PublishMetrics {
         self.committed.load(Ordering::Relaxed)
     }
 
-    /// Events that were committed before.
+    /// Returns the number of events that had already been committed.
     #[must_use]
     pub fn duplicates(&self) -> u64 {
         self.duplicates.load(Ordering::Relaxed)
     }
 
-    /// Bytes of events that are committed, repeats included.
+    /// Returns the total size of committed events, including duplicates.
     #[must_use]
     pub fn taken_bytes(&self) -> u64 {
         self.taken_bytes.load(Ordering::Relaxed)
     }
 
-    /// Refused events by the reason's name. One whose outcome is unknown counts as refused.
+    /// Returns the number of rejected events by reason. Events with an unknown outcome count as rejected.
     #[must_use]
     pub fn refused(&self) -> BTreeMap<&'static str, u64> {
         self.refused.lock().clone()
@@ -55,7 +55,7 @@ impl PublishMetrics {
     }
 
     pub(crate) fn record(&self, outcome: &BatchOutcome) {
-        for refusal in outcome.refused_before_append() {
+        for refusal in outcome.rejected_before_append() {
             self.refuse(refusal, 1);
         }
         for PartitionOutcome { events, size_bytes, waited, appended, .. } in outcome.partitions() {

@@ -1,29 +1,29 @@
-//! Order of one producer's events in each partition: after a refusal that a retry cures, or an unknown outcome,
-//! everything later for that partition is refused as behind, until the producer resumes from there.
+//! Preserves a producer's event order within each partition. After a retryable rejection or an unknown outcome, all
+//! later events for that partition are rejected until the producer resumes from the failed event.
 //!
-//! A partition refuses what was queued behind a failure by itself. The order kept here saves validating and queueing
-//! the rest in vain, and covers refusals that are made before a partition sees the event.
+//! A partition already rejects appends that were queued behind a failure. Tracking the order here as well avoids
+//! validating and queueing those events, and covers rejections that happen before an event reaches its partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use fanfare_partition::AppendOrder;
 
-/// Order of one stream of events across all partitions.
+/// The ordering state of one publish stream across all partitions.
 #[derive(Default)]
 pub(crate) struct StreamOrder {
     by_partition: BTreeMap<u16, AppendOrder>,
-    /// Partitions held back for a refusal that no partition made.
+    /// Partitions that are blocked by a rejection that happened before the append.
     held_back: BTreeSet<u16>,
 }
 
 impl StreamOrder {
-    /// Order of the appends to one partition. A batch validated before the partition was held is appended in it, too:
-    /// the partition refuses it if it comes behind a failure.
+    /// Returns the append order for one partition. Batches that were validated before the partition was blocked use it
+    /// too, and the partition rejects them if they follow a failure.
     pub(crate) fn of_partition(&mut self, partition: u16) -> &mut AppendOrder {
         self.by_partition.entry(partition).or_default()
     }
 
-    /// Holds back everything later for these partitions.
+    /// Blocks all later events for these partitions.
     pub(crate) fn hold(&mut self, partitions: impl IntoIterator<Item = u16>) {
         self.held_back.extend(partitions);
     }
@@ -33,7 +33,7 @@ impl StreamOrder {
             || self.by_partition.get(&partition).is_some_and(|order| !order.is_open())
     }
 
-    /// Opens every partition again: the producer resends from its first refused event.
+    /// Unblocks all partitions. The producer must resend starting from its first rejected event.
     pub(crate) fn resume(&mut self) {
         self.held_back.clear();
         self.by_partition.values_mut().for_each(AppendOrder::reopen);

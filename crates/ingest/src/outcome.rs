@@ -1,4 +1,4 @@
-//! Outcomes of published events, by their position in the batch.
+//! The outcomes of published events, indexed by position in the batch.
 
 use std::time::Duration;
 
@@ -7,39 +7,39 @@ use fanfare_partition::{AppendError, Appended};
 
 use crate::refusal::Refusal;
 
-/// Position of a committed event.
+/// The position of a committed event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Committed {
     pub partition: u16,
     pub offset: Offset,
-    /// The identity was committed before; the position is the first one's.
+    /// Whether an event with this source and id was already committed. If so, the position is that of the original.
     pub duplicate: bool,
 }
 
-/// Committed, or the reason why not.
+/// The position of a committed event, or the reason for its rejection.
 pub type PublishOutcome = Result<Committed, Refusal>;
 
-/// Destination of one event of a batch.
+/// The destination of one event in a batch.
 pub(crate) enum Slot {
-    /// `position` counts the events of the record batch with index `batch`.
+    /// The event is at index `position` in record batch number `batch`.
     Routed { batch: usize, position: u32 },
-    /// Boxed: a refusal is several times larger than a route, and rare.
+    /// Boxed because rejections are rare and several times larger than a route.
     Refused(Box<Refusal>),
 }
 
-/// Outcome of every event of a batch.
+/// The outcomes of all events in a batch.
 pub struct BatchOutcome {
     slots: Vec<Slot>,
     partitions: Vec<PartitionOutcome>,
 }
 
-/// Answer of one partition to its record batch.
+/// The result of appending a record batch to one partition.
 pub(crate) struct PartitionOutcome {
     pub(crate) partition: u16,
-    /// In the record batch.
+    /// The number of events in the record batch.
     pub(crate) events: usize,
     pub(crate) size_bytes: usize,
-    /// From the append to the answer.
+    /// The time from the append to its result.
     pub(crate) waited: Duration,
     pub(crate) appended: Result<Appended, AppendError>,
 }
@@ -49,8 +49,8 @@ impl BatchOutcome {
         Self { slots, partitions }
     }
 
-    /// Refusals of events that no partition has seen.
-    pub(crate) fn refused_before_append(&self) -> impl Iterator<Item = &Refusal> {
+    /// Returns the rejections that happened before the events reached a partition.
+    pub(crate) fn rejected_before_append(&self) -> impl Iterator<Item = &Refusal> {
         self.slots.iter().filter_map(|slot| match slot {
             Slot::Refused(refusal) => Some(&**refusal),
             Slot::Routed { .. } => None,
@@ -61,7 +61,7 @@ impl BatchOutcome {
         &self.partitions
     }
 
-    /// Number of events.
+    /// Returns the number of events.
     #[must_use]
     pub fn len(&self) -> usize {
         self.slots.len()
@@ -72,13 +72,13 @@ impl BatchOutcome {
         self.slots.is_empty()
     }
 
-    /// Outcome of the event that was added as number `index`.
+    /// Returns the outcome of the event at `index`.
     ///
     /// # Errors
-    /// If the event was refused, or its outcome is unknown.
+    /// Fails if the event was rejected or its outcome is unknown.
     ///
     /// # Panics
-    /// If the batch has no such event.
+    /// Panics if `index` is out of bounds.
     pub fn event(&self, index: usize) -> PublishOutcome {
         match &self.slots[index] {
             Slot::Refused(refusal) => Err(refusal.as_ref().clone()),
@@ -86,14 +86,11 @@ impl BatchOutcome {
         }
     }
 
-    /// As [`Self::event`], for a producer that resends in order: of a record batch that failed, the first event has the
-    /// reason and the others are [`Refusal::Behind`] it.
-    ///
-    /// # Errors
-    /// As [`Self::event`].
+    /// Like [`Self::event`], but for a producer that resends in order. If a record batch failed with a retryable error,
+    /// its first event gets that error and the others get [`Refusal::Behind`].
     ///
     /// # Panics
-    /// As [`Self::event`].
+    /// Panics if `index` is out of bounds.
     pub fn event_in_order(&self, index: usize) -> PublishOutcome {
         match (&self.slots[index], self.event(index)) {
             (Slot::Routed { position: 1.., .. }, Err(Refusal::Append(error))) if error.is_retryable() => {
@@ -113,8 +110,8 @@ impl PartitionOutcome {
     }
 }
 
-/// Outcome of the event at `position` of a record batch that was taken. Duplicates and conflicts take no offset of the
-/// batch, so an event's offset counts only the events before it that do.
+/// Returns the outcome of the event at `position` in an accepted record batch. Duplicates and conflicts consume no
+/// offset, so they are skipped when computing the event's offset.
 fn committed(partition: u16, appended: &Appended, position: u32) -> PublishOutcome {
     let offset_in =
         |list: &[(u32, Offset)]| list.iter().find(|(index, _)| *index == position).map(|(_, offset)| *offset);
@@ -128,7 +125,7 @@ fn committed(partition: u16, appended: &Appended, position: u32) -> PublishOutco
     let without_offset = before(&appended.duplicates) + before(&appended.conflicts);
     assert!(
         without_offset <= u64::from(position),
-        "invariant violation: {without_offset} of {position} events before an event are listed"
+        "invariant violation: {without_offset} of {position} preceding events are duplicates or conflicts"
     );
     let offset = appended.base.plus(u64::from(position) - without_offset);
     Ok(Committed { partition, offset, duplicate: false })
@@ -139,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn committed_events_take_consecutive_offsets_around_listed_ones() {
+    fn duplicates_and_conflicts_consume_no_offsets() {
         let appended = Appended {
             base: Offset(100),
             duplicates: vec![(1, Offset(7)), (3, Offset(9))],

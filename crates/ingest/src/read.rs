@@ -1,4 +1,4 @@
-//! Reading committed events back: from a position, merged over the partitions of the account in the order of arrival.
+//! Reads committed events from a starting position, merging the account's partitions as their events arrive.
 
 mod cursor;
 mod limiter;
@@ -25,26 +25,26 @@ pub use self::{
 };
 use crate::ingest::IngestParts;
 
-/// Pages that the connection has not taken. With the page being filled and the page being sent, a read whose client
-/// takes nothing holds about 1 MiB, and more only for events that are larger than a page.
+/// The number of pages buffered for the connection. Including the pages being filled and sent, a stalled read holds
+/// about 1 MiB, or more if individual events are larger than a page.
 const PAGES_MAX: usize = 2;
 
-/// Reads events for every protocol of this node. Cheap to clone.
+/// The event reader shared by all protocols on this node. Cheap to clone.
 #[derive(Clone)]
 pub struct EventReader {
     parts: IngestParts,
     limiter: ReadLimiter,
 }
 
-/// Events of one partition, in order; none if the page only tells positions.
+/// A page of ordered events from one partition. A page without events only reports positions.
 pub struct EventPage {
     pub partition: u16,
     pub events: Vec<StoredEvent>,
-    /// Begin of a read that goes on behind this page, in each partition of the read.
+    /// The offset in each partition from which to resume reading after this page.
     pub next: BTreeMap<u16, Offset>,
 }
 
-/// Pages of one open read. Counts against the limits of its account until it is dropped.
+/// The pages of an open read. The read counts against its account's limit until this value is dropped.
 pub struct EventPages {
     pages: mpsc::Receiver<Result<EventPage, ReadRefusal>>,
     _permit: ReadPermit,
@@ -56,11 +56,11 @@ impl EventReader {
         Self { parts, limiter: ReadLimiter::new(limits) }
     }
 
-    /// Starts a read on a task of the node. Positions are resolved when this returns, and are the first page: whatever is
-    /// committed after that is seen by a read from the latest.
+    /// Starts a read in a background task. The start positions are resolved before this returns and are sent as the
+    /// first page, so a read from the latest offset includes every event committed afterwards.
     ///
     /// # Errors
-    /// If the query is not valid for the account, too many reads are open, or a partition cannot be read.
+    /// Fails if the query is invalid for the account, too many reads are open, or a partition cannot be read.
     pub async fn open(&self, tenant: Tenant, query: ReadQuery) -> Result<EventPages, ReadRefusal> {
         let permit = self.limiter.acquire(tenant.account())?;
         let mut cursors = Vec::new();
@@ -69,8 +69,8 @@ impl EventReader {
         }
         if let StartAt::Offsets(offsets) = &query.start {
             let own: Vec<_> = cursors.iter().map(|cursor| cursor.partition.id().index).collect();
-            if let Some(stranger) = offsets.keys().find(|index| !own.contains(index)) {
-                return Err(ReadRefusal::PartitionUnknown { named: (*stranger).into(), own });
+            if let Some(unknown) = offsets.keys().find(|index| !own.contains(index)) {
+                return Err(ReadRefusal::PartitionUnknown { named: (*unknown).into(), own });
             }
         }
         let (sender, pages) = mpsc::channel(PAGES_MAX);
@@ -78,10 +78,10 @@ impl EventReader {
         Ok(EventPages { pages, _permit: permit })
     }
 
-    /// The newest event of this identity, with its partition.
+    /// Returns the most recent event with this source and id, and its partition.
     ///
     /// # Errors
-    /// If a partition of the account cannot be read.
+    /// Fails if one of the account's partitions cannot be read.
     pub async fn find(
         &self,
         tenant: Tenant,
@@ -91,7 +91,7 @@ impl EventReader {
         let mut newest: Option<(u16, StoredEvent)> = None;
         for partition in self.partitions_of(tenant, None).await? {
             let event = partition.find(tenant.account(), EventIdHash::of(source, id)).await?;
-            // Two identities may share a hash: the event itself decides.
+            // Compare the actual source and id, because hashes can collide.
             let event = event.filter(|stored| {
                 Event::parse(&stored.bytes).is_ok_and(|event| event.source == source && event.id == id)
             });
@@ -104,7 +104,7 @@ impl EventReader {
         Ok(newest)
     }
 
-    /// The account's partitions, or the one named, when all that was acknowledged is applied there.
+    /// Returns the account's partitions, or only `named`, once they have applied every acknowledged write.
     async fn partitions_of(&self, tenant: Tenant, named: Option<u32>) -> Result<Vec<Partition>, ReadRefusal> {
         let view = self.parts.catalog.view();
         let own = view.account(tenant.account()).map(|view| view.account.shard.partitions.clone());
@@ -135,7 +135,7 @@ impl EventReader {
 }
 
 impl EventPages {
-    /// The next page; none at the end of the read. An error is the last item.
+    /// Returns the next page, or `None` at the end of the read. An error is always the last item.
     pub async fn next(&mut self) -> Option<Result<EventPage, ReadRefusal>> {
         self.pages.recv().await
     }

@@ -1,10 +1,10 @@
-//! Reasons why an event is not committed; each tells the producer whether to change the event, to wait, or to stop.
+//! Publish errors. Each one indicates whether the producer should fix the event, retry or stop.
 
 use fanfare_json_schema::{DataProblem, SchemaProblem};
 use fanfare_model::Offset;
 use fanfare_partition::AppendError;
 
-/// Reason why an event is not committed. Texts are for the producer.
+/// The reason why an event was not committed. The messages are returned to the producer.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Refusal {
     #[error("{field} {problem}")]
@@ -15,7 +15,7 @@ pub enum Refusal {
     TooLarge { size_bytes: usize, limit_bytes: usize },
     #[error("event type {event_type:?} does not exist in this account: check the spelling, or create it")]
     TypeUnknown { event_type: String },
-    #[error("event type {event_type:?} is discontinued and no longer published: use another type")]
+    #[error("event type {event_type:?} is discontinued and can no longer be published: use another type")]
     TypeDiscontinued { event_type: String },
     #[error("{problem}")]
     Dataschema { problem: String },
@@ -24,23 +24,22 @@ pub enum Refusal {
     #[error("schema {schema_id} version {version} cannot be used: {problem}; register a new version")]
     Schema { schema_id: String, version: u32, problem: SchemaProblem },
     #[error(
-        "another event with this source and id was committed at partition {partition} offset {offset}: give each event an id of its own"
+        "another event with this source and id was committed at partition {partition} offset {offset}: \
+         give each event a unique id"
     )]
     Conflict { partition: u16, offset: Offset },
-    /// The node holds as many bytes of unanswered requests as it may.
-    #[error("the node is overloaded: retry after the time given")]
+    /// The node has reached its limit on in-flight request bytes.
+    #[error("the node is overloaded: retry after the suggested delay")]
     Overloaded,
-    /// An earlier event of the same partition on the stream was refused and is to be resent first.
+    /// An earlier event for the same partition on this stream was rejected and must be resent first.
     #[error(
-        "an earlier event of this partition on this stream was refused: resend from there with resume = true"
+        "an earlier event for this partition on this stream was rejected: resend from that event with resume = true"
     )]
     Behind,
     #[error("the node is shutting down: retry on another connection")]
     Draining,
-    /// The event would be refused by a catalog that may be out of date.
-    #[error(
-        "the cluster's catalog has no leader at present, and the event may be in order by its newest state: retry"
-    )]
+    /// The local catalog view rejects the event, but that view may be stale.
+    #[error("cannot validate the event against the latest catalog because the catalog has no leader: retry")]
     CatalogBehind,
     #[error(transparent)]
     Append(AppendError),
@@ -49,7 +48,7 @@ pub enum Refusal {
 impl Refusal {
     pub(crate) const CONFLICT: &str = "conflict";
 
-    /// The reason's name in metrics.
+    /// Returns the reason's label for metrics.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Invalid { .. } => "invalid",
@@ -72,17 +71,17 @@ impl Refusal {
         }
     }
 
-    /// An event that is wrong at `field`.
+    /// Creates an error for an invalid `field`.
     pub fn invalid(field: impl Into<String>, problem: impl Into<String>) -> Self {
         Self::Invalid { field: field.into(), problem: problem.into() }
     }
 
-    /// True if a newer catalog could take the event.
-    pub(crate) fn is_by_catalog(&self) -> bool {
+    /// Returns whether a newer catalog view might accept the event.
+    pub(crate) fn depends_on_catalog(&self) -> bool {
         matches!(self, Self::TypeUnknown { .. } | Self::TypeDiscontinued { .. } | Self::Dataschema { .. })
     }
 
-    /// True if the same event may be taken later, unchanged.
+    /// Returns whether a retry of the unchanged event could succeed.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {

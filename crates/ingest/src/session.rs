@@ -1,4 +1,4 @@
-//! One producer's stream of events, without its framing.
+//! The protocol-independent state of one producer's publish stream.
 
 use fanfare_catalog::Tenant;
 
@@ -9,10 +9,10 @@ use crate::{
     refusal::Refusal,
 };
 
-/// Publishes batches one after the other so that the events of each partition are committed in order.
+/// A session that publishes a sequence of batches and preserves the event order within each partition.
 ///
-/// An event refused with [`Refusal::is_retryable`] holds back every later event of its partition, in this batch and in
-/// later ones, with [`Refusal::Behind`], until [`Self::resume`].
+/// After a [retryable](Refusal::is_retryable) rejection, all later events for the same partition are rejected with
+/// [`Refusal::Behind`], in this batch and in later ones, until [`Self::resume`] is called.
 pub struct PublishSession {
     ingest: Ingest,
     tenant: Tenant,
@@ -25,21 +25,21 @@ impl PublishSession {
         Self { ingest, tenant, order: StreamOrder::default() }
     }
 
-    /// Opens every partition that is held back: the producer resends from its first refused event.
+    /// Unblocks all partitions. The producer must resend starting from its first rejected event.
     pub fn resume(&mut self) {
         self.order.resume();
     }
 
-    /// An empty batch.
+    /// Creates an empty batch.
     ///
     /// # Errors
-    /// [`Refusal::Draining`] if the account is gone.
+    /// Returns [`Refusal::Draining`] if the account no longer exists.
     pub fn start_batch(&self, expected: BatchSize) -> Result<PublishBatch, Refusal> {
         Ok(PublishBatch::new(self.ingest.account(self.tenant)?, expected))
     }
 
-    /// Validates and adds events, each the bytes of an `io.cloudevents.v1.CloudEvent`. Their memory is admitted by the
-    /// caller, see [`Ingest::admit`].
+    /// Validates and adds `events`, each an encoded `io.cloudevents.v1.CloudEvent`. The caller must reserve their
+    /// memory with [`Ingest::admit`].
     pub async fn add<'event>(
         &mut self,
         batch: &mut PublishBatch,
@@ -48,17 +48,17 @@ impl PublishSession {
         self.ingest.add(batch, events, &mut self.order).await;
     }
 
-    /// Adds `count` events that are not looked at: the first is refused with `refusal`, which a retry cures, the others
-    /// as behind it. Holds back every partition of the account, because the events' partitions are not known.
+    /// Rejects `count` events without parsing them. The first gets `refusal`, which must be retryable, and the rest get
+    /// [`Refusal::Behind`]. Blocks all of the account's partitions, because the events' partitions are unknown.
     pub fn refuse(&mut self, batch: &mut PublishBatch, count: usize, refusal: Refusal) {
-        debug_assert!(refusal.is_retryable(), "only a refusal that a retry cures holds partitions back");
+        debug_assert!(refusal.is_retryable(), "only retryable errors may block partitions");
         self.order.hold(batch.view().account.shard.partitions.iter().copied());
         let behind = (1..count).map(|_| Refusal::Behind);
         let refusals = (count > 0).then_some(refusal).into_iter().chain(behind);
         refusals.for_each(|refusal| batch.refuse(refusal));
     }
 
-    /// Queues the batch behind the session's earlier ones. Does not wait for its commit, see [`Ingest::outcome`].
+    /// Queues the batch after the session's earlier batches. Use [`Ingest::outcome`] to wait for the commit.
     pub fn append(&mut self, batch: PublishBatch) -> InflightBatch {
         batch.append(self.ingest.directory(), &mut self.order)
     }

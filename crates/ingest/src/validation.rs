@@ -1,6 +1,6 @@
-//! Validation of events against their account. One pass over the attributes, no allocation for a valid event.
+//! Validates events against their account's catalog in a single pass, without allocating for valid events.
 //!
-//! The data is validated by the caller: compiling a schema may have to wait.
+//! The caller validates the event data, because compiling a schema is asynchronous.
 
 use std::sync::Arc;
 
@@ -11,25 +11,25 @@ use fanfare_model::{AttributeValue, Data, Event, EventError, EventIdHash, KeyHas
 use crate::refusal::Refusal;
 
 const SPEC_VERSION: &str = "1.0";
-/// Longest id of an event.
+/// The maximum length of an event id.
 pub const ID_BYTES_MAX: usize = 256;
-/// Longest source of an event.
+/// The maximum length of an event source.
 pub const SOURCE_BYTES_MAX: usize = 512;
 const SUBJECT_BYTES_MAX: usize = 1024;
-/// Also the longest key that Kinesis takes.
+/// Matches the Kinesis limit on partition keys.
 const PARTITION_KEY_BYTES_MAX: usize = 256;
 const ATTRIBUTES_MAX: usize = 64;
 const ATTRIBUTE_NAME_BYTES_MAX: usize = 64;
-/// Seconds of 0001-01-01T00:00:00Z up to 9999-12-31T23:59:59Z: the range of protobuf's Timestamp and of RFC 3339.
+/// The range of protobuf timestamps and RFC 3339, 0001-01-01T00:00:00Z to 9999-12-31T23:59:59Z, in Unix seconds.
 const TIME_SECONDS: std::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 const NANOS_PER_SECOND: i32 = 1_000_000_000;
 
-/// A valid event, except for its data.
+/// An event whose attributes are valid. Its data has not been validated yet.
 pub(crate) struct Checked<'event, 'view> {
     pub(crate) id: EventIdHash,
     pub(crate) key: KeyHash,
     pub(crate) data: Data<'event>,
-    /// Schema that the data must satisfy.
+    /// The schema that the data must satisfy.
     pub(crate) schema: Option<SchemaRef<'view>>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct Checked<'event, 'view> {
 #[derive(Clone, Copy)]
 pub(crate) struct SchemaRef<'view> {
     pub(crate) schema: &'view Schema,
-    /// Counted from 1; exists.
+    /// The number of an existing version, starting at 1.
     pub(crate) version: u32,
 }
 
@@ -48,11 +48,11 @@ impl<'view> SchemaRef<'view> {
     }
 }
 
-/// Validation of one account's events against one view of the catalog.
+/// A validator for one account's events against one catalog view.
 pub(crate) struct Validation<'view> {
     view: &'view AccountView,
     event_bytes_max: usize,
-    /// Type of the event before: neighbours mostly share it.
+    /// The previous event's type, cached because consecutive events usually share it.
     last_type: Option<&'view EventType>,
 }
 
@@ -100,8 +100,8 @@ impl<'view> Validation<'view> {
         Ok(event_type)
     }
 
-    /// The version that the event names in `dataschema`, else the latest. `dataschema` is not looked at for a type
-    /// without a schema.
+    /// Returns the schema version named by `dataschema`, or the latest version by default. Ignores `dataschema` if the
+    /// event type has no schema.
     fn schema(
         &self,
         event_type: &EventType,
@@ -116,7 +116,7 @@ impl<'view> Validation<'view> {
             Some(Some((id, version))) if id == schema.id && version <= latest => version,
             Some(_) => {
                 let problem = format!(
-                    "dataschema {:?} is not a version of schema {} of type {:?}: leave it out or name \
+                    "dataschema {:?} is not a version of schema {} of type {:?}: omit it or use \
                      urn:fanfare:schema:{}:N with N from 1 to {latest}",
                     excerpt(dataschema.unwrap_or_default()),
                     schema.id,
@@ -130,7 +130,7 @@ impl<'view> Validation<'view> {
     }
 }
 
-/// Attributes that routing and the choice of the schema need; all others are only checked.
+/// The attributes needed for routing and schema selection. Other attributes are validated but not retained.
 #[derive(Default)]
 struct Attributes<'event> {
     partition_key: Option<&'event str>,
@@ -143,7 +143,8 @@ struct Attributes<'event> {
 impl<'event> Attributes<'event> {
     fn check(&mut self, name: &'event str, value: AttributeValue<'event>) -> Result<(), Refusal> {
         if self.count == ATTRIBUTES_MAX {
-            let problem = format!("are more than {ATTRIBUTES_MAX}: move what is not context into the data");
+            let problem =
+                format!("exceed the limit of {ATTRIBUTES_MAX}: move some of them into the event data");
             return Err(Refusal::invalid("attributes", problem));
         }
         self.count += 1;
@@ -166,17 +167,18 @@ impl From<EventError> for Refusal {
             EventError::Malformed => Self::invalid("event", error.to_string()),
             EventError::NotText { field } => Self::invalid(field, "is not UTF-8"),
             EventError::Missing { field } => Self::invalid(field, "is required"),
-            EventError::Twice { field } => Self::invalid(field, "is given twice: give one value"),
+            EventError::Twice { field } => Self::invalid(field, "is set twice: send only one value"),
         }
     }
 }
 
-/// Receivers get data of another type as a text or as base64, which its schema does not describe.
+/// Requires a JSON content type. Other data is delivered as a string or as base64, which would not match the schema.
 fn check_json_content(content_type: Option<&str>) -> Result<(), Refusal> {
     match content_type {
         Some(other) if !is_json_content(content_type) => {
             let problem = format!(
-                "is {:?}, and the type's schema describes JSON: leave it out, or name a JSON type such as application/json",
+                "is {:?}, but the event type has a JSON schema: omit it, or use a JSON media type \
+                 such as application/json",
                 excerpt(other)
             );
             Err(Refusal::invalid("datacontenttype", problem))
@@ -189,12 +191,15 @@ fn check_attribute_name(name: &str) -> Result<(), Refusal> {
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     if name.is_empty() || name.len() > ATTRIBUTE_NAME_BYTES_MAX || !name.bytes().all(allowed) {
         let problem = format!(
-            "has a name that CloudEvents does not allow: 1 to {ATTRIBUTE_NAME_BYTES_MAX} of a-z and 0-9"
+            "is not a valid CloudEvents attribute name: use 1 to {ATTRIBUTE_NAME_BYTES_MAX} characters from a-z and 0-9"
         );
         return Err(Refusal::invalid(format!("attributes[{:?}]", excerpt(name)), problem));
     }
     if matches!(name, "id" | "source" | "specversion" | "type" | "data") {
-        return Err(Refusal::invalid(format!("attributes[{name:?}]"), "belongs into the event's own field"));
+        return Err(Refusal::invalid(
+            format!("attributes[{name:?}]"),
+            "is reserved: set the corresponding event field instead",
+        ));
     }
     Ok(())
 }
@@ -213,19 +218,19 @@ fn check_text(field: &str, value: &str, bytes_max: usize) -> Result<(), Refusal>
 }
 
 fn has_control(text: &str) -> bool {
-    // No early exit, so that the compiler vectorises the loop. Outside ASCII only U+0080 to U+009F are control
-    // characters, so the slow check runs for non-ASCII texts alone.
+    // The loop has no early exit so that the compiler can vectorize it. The slow check only runs if a byte is outside
+    // printable ASCII, where it is needed to detect U+0080 to U+009F.
     let suspicious = |byte: u8| u8::from(!(b' '..0x7f).contains(&byte));
     text.bytes().fold(0, |flags, byte| flags | suspicious(byte)) != 0 && text.chars().any(char::is_control)
 }
 
-/// An empty text counts as absent, as everywhere in protobuf.
+/// Validates a string attribute. An empty string counts as absent, following the protobuf convention.
 fn text_value<'event>(
     name: &str,
     value: AttributeValue<'event>,
     bytes_max: usize,
 ) -> Result<Option<&'event str>, Refusal> {
-    let Some(value) = value.as_text() else { return Err(Refusal::invalid(name, "must be a text")) };
+    let Some(value) = value.as_text() else { return Err(Refusal::invalid(name, "must be a string")) };
     check_text(name, value, bytes_max)?;
     Ok(Some(value).filter(|value| !value.is_empty()))
 }
@@ -245,14 +250,14 @@ fn other_attribute(name: &str, value: AttributeValue<'_>) -> Result<(), Refusal>
         AttributeValue::Timestamp { seconds, nanos } => {
             match TIME_SECONDS.contains(&seconds) && (0..NANOS_PER_SECOND).contains(&nanos) {
                 true => Ok(()),
-                false => Err(Refusal::invalid(name, "is not a time of the years 1 to 9999")),
+                false => Err(Refusal::invalid(name, "must be a valid timestamp in the years 1 to 9999")),
             }
         }
         AttributeValue::Boolean(_) | AttributeValue::Integer(_) | AttributeValue::Bytes(_) => Ok(()),
     }
 }
 
-/// Start of a caller's text, short enough to be repeated in a message.
+/// Truncates user input for inclusion in an error message.
 fn excerpt(text: &str) -> &str {
     &text[..text.floor_char_boundary(128)]
 }
@@ -262,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn control_characters_of_all_of_unicode_are_detected() {
+    fn unicode_control_characters_are_detected() {
         for (text, expected) in [
             ("", false),
             ("an ordinary text of more than sixteen bytes ~", false),

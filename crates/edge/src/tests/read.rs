@@ -264,10 +264,10 @@ async fn open_reads_are_limited_per_account_and_per_node() {
     }
     let refusal = open(&caller, follow.clone()).await.map(drop).unwrap_err();
     assert_eq!(told(&refusal), (Code::ResourceExhausted, "OVERLOADED".to_owned(), true));
-    assert!(refusal.message().contains("an account may have 3"), "{refusal}");
+    assert!(refusal.message().contains("the limit is 3 per account"), "{refusal}");
     let _others = open(&other, follow.clone()).await.expect("what one account has leaves room for another");
     let refusal = open(&other, follow.clone()).await.map(drop).unwrap_err();
-    assert!(refusal.message().contains("the node's 5"), "{refusal}");
+    assert!(refusal.message().contains("its limit of 5"), "{refusal}");
     own.pop();
     let waiting = async {
         while open(&other, follow.clone()).await.is_err() {

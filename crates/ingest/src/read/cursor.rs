@@ -1,4 +1,4 @@
-//! Position of a read in one partition.
+//! The position of a read in one partition.
 
 use fanfare_catalog::Tenant;
 use fanfare_model::{Offset, StartAt};
@@ -9,9 +9,9 @@ use super::ReadRefusal;
 
 pub(super) struct Cursor {
     pub(super) partition: Partition,
-    /// Everything before it is sent, or does not match.
+    /// All events before this offset have been sent or filtered out.
     pub(super) next: Offset,
-    /// High watermark at the beginning of the read: the end of a read that does not follow.
+    /// The high watermark when the read started. A read without `follow` ends here.
     pub(super) end: Offset,
     positions: watch::Receiver<Positions>,
 }
@@ -26,7 +26,7 @@ impl Cursor {
         let next = partition.offset_of(start).await?;
         let high_watermark = positions.borrow().high_watermark;
         if next >= high_watermark {
-            // A partition whose log is damaged looks empty: only a read of it tells the two apart.
+            // A damaged partition appears empty, so read from it to surface the error.
             partition.read(next, AccountFilter::One(tenant.account()), 0).await?;
         }
         Ok(Self { partition, next, end: high_watermark, positions })
@@ -48,7 +48,7 @@ impl Cursor {
             failed = role.wait_for(|role| *role == Role::Failed) => failed.is_ok(),
         };
         if !is_open {
-            // The partition is gone with the node; the stop token ends this read.
+            // The partition closed because the node is shutting down. The stop token will end this read.
             std::future::pending::<()>().await;
         }
     }

@@ -1,16 +1,16 @@
-//! Bound on open reads, of the node and of each account.
+//! Limits the number of open reads per node and per account.
 
 use fanfare_fairness::{FairLimiter, FairPermit};
 use fanfare_model::AccountId;
 
 use super::ReadRefusal;
 
-/// Numbers of reads that may be open at once.
+/// The limits on concurrent reads.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadLimits {
-    /// All reads of the node.
+    /// The limit for the whole node.
     pub reads_max: usize,
-    /// Reads of one account, which are also never more than are free for others.
+    /// The limit per account. An account also cannot hold more permits than remain free for other accounts.
     pub account_reads_max: usize,
 }
 
@@ -20,7 +20,7 @@ pub(super) struct ReadLimiter {
     open: FairLimiter<AccountId>,
 }
 
-/// Permit of one open read; given back when dropped.
+/// The permit for one open read, released on drop.
 pub(super) type ReadPermit = FairPermit<AccountId>;
 
 impl ReadLimiter {

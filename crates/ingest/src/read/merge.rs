@@ -1,4 +1,4 @@
-//! One open read: a task that merges its partitions into pages.
+//! The task that serves one read by merging its partitions into pages.
 
 use std::{mem, time::Duration};
 
@@ -14,13 +14,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::{EventPage, ReadQuery, ReadRefusal, cursor::Cursor};
 
-/// Read from the log at a time.
+/// The number of bytes to read from the log at a time.
 const CHUNK_BYTES: u64 = 256 << 10;
-/// A page ends with the first event that reaches this size.
+/// A page is full once it reaches this size.
 const PAGE_BYTES: usize = 256 << 10;
-/// A read that looks for few events in a log full of others yields after so many chunks.
+/// The number of chunks to scan per partition before yielding, so that a selective read does not starve other tasks.
 const CHUNKS_PER_TURN: usize = 16;
-/// A client learns its positions at least so often, whether events match or not: it can go on from there.
+/// The maximum interval between position updates. They let a client resume even if no events have matched.
 const POSITIONS_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Merge {
@@ -28,14 +28,14 @@ pub(super) struct Merge {
     query: ReadQuery,
     cursors: Vec<Cursor>,
     pages: mpsc::Sender<Result<EventPage, ReadRefusal>>,
-    /// Time of the last page.
+    /// When the last page was sent.
     sent_at: Instant,
 }
 
-/// Result of one step.
+/// The result of one step.
 enum Progress {
     Continue,
-    /// The client is gone, or has the number of events that it asked for.
+    /// The client has disconnected, or the event limit has been reached.
     Done,
 }
 
@@ -78,7 +78,7 @@ impl Merge {
                     }
                 }
             }
-            // A damaged partition looks like one without more events, to a follower for ever.
+            // A damaged partition appears to have no more events, so a read with `follow` would wait indefinitely.
             if at_end && let Some(damage) = self.cursors.iter().find_map(|cursor| cursor.partition.damage()) {
                 return Err(damage.into());
             }
@@ -88,7 +88,7 @@ impl Merge {
                     Progress::Continue
                 }
                 (true, true) => self.wait_for_more().await,
-                // The end of what did not match is told, too.
+                // Send the final positions, which include any trailing events that did not match.
                 (true, false) => {
                     self.send(0, Vec::new()).await;
                     Progress::Done
@@ -98,7 +98,7 @@ impl Merge {
         Ok(())
     }
 
-    /// Reads one chunk of one partition and sends the events of it that match.
+    /// Reads one chunk from a partition and sends the matching events.
     async fn read_chunk(&mut self, index: usize) -> Result<Progress, ReadRefusal> {
         let account = AccountFilter::One(self.tenant.account());
         let cursor = &self.cursors[index];
@@ -132,7 +132,7 @@ impl Merge {
         Ok(self.send(index, events).await)
     }
 
-    /// Sends a page of one partition, with the positions of all.
+    /// Sends a page of events from one partition, along with the positions in all partitions.
     async fn send(&mut self, index: usize, events: Vec<StoredEvent>) -> Progress {
         let next = self.cursors.iter().map(|cursor| (cursor.partition.id().index, cursor.next)).collect();
         let partition = self.cursors.get(index).map(|cursor| cursor.partition.id().index).unwrap_or_default();
@@ -141,7 +141,7 @@ impl Merge {
         if sent.is_ok() { Progress::Continue } else { Progress::Done }
     }
 
-    /// Waits until any partition has more events, or has failed, or it is time to tell positions.
+    /// Waits until a partition has more events or fails, or until a position update is due.
     async fn wait_for_more(&mut self) -> Progress {
         let until = self.sent_at + POSITIONS_INTERVAL;
         let mut waits: FuturesUnordered<_> = self.cursors.iter_mut().map(Cursor::wait_for_more).collect();

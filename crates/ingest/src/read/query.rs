@@ -1,41 +1,41 @@
-//! Queries of committed events, and the reasons why one is refused or ends.
+//! Read queries and their errors.
 
 use std::collections::BTreeSet;
 
 use fanfare_model::{Event, PartitionId, StartAt};
 use fanfare_partition::{ReadError, StoredEvent};
 
-/// Events to read.
+/// A query for committed events.
 #[derive(Clone, Debug)]
 pub struct ReadQuery {
-    /// All partitions of the account if none.
+    /// The partition to read, or `None` for all of the account's partitions.
     pub partition: Option<u32>,
     pub start: StartAt,
-    /// Waits at the end for more events instead of ending there.
+    /// Whether to wait for new events after reaching the end.
     pub follow: bool,
-    /// All types if empty.
+    /// The event types to return. An empty set matches all types.
     pub types: BTreeSet<String>,
-    /// Number of events; no limit if none.
+    /// The maximum number of events, or `None` for no limit.
     pub limit: Option<u64>,
 }
 
-/// Reason why a read ends or does not begin.
+/// An error that prevents or ends a read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadRefusal {
     #[error("the account has no events in partition {named}: its partitions are {own:?}")]
     PartitionUnknown { named: u32, own: Vec<u16> },
-    /// A read that left the partition out would look complete.
+    /// Skipping the partition instead would make a partial result appear complete.
     #[error("partition {partition} has no replica on this node: retry")]
     NotHere { partition: PartitionId },
-    /// Events that were acknowledged before this start would look missing.
-    #[error("partition {partition} has not applied yet what was acknowledged before this start: retry")]
+    /// Reading now could miss events that were acknowledged before the restart.
+    #[error("partition {partition} is still recovering after a restart: retry")]
     Recovering { partition: PartitionId },
     #[error(
-        "too many reads are open: an account may have {account_reads_max}, and no more than are free of the node's \
-         {reads_max}: end one, or retry later"
+        "too many reads are open: the limit is {account_reads_max} per account, or fewer as the node approaches \
+         its limit of {reads_max}; close a read or retry later"
     )]
     TooManyReads { reads_max: usize, account_reads_max: usize },
-    #[error("the node is shutting down: read on from the last offset on another connection")]
+    #[error("the node is shutting down: reconnect and resume from the last offset")]
     Draining,
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -47,7 +47,7 @@ impl ReadQuery {
             || Event::type_of(&event.bytes).is_ok_and(|event_type| self.types.contains(event_type))
     }
 
-    /// Counts one event against the limit; true for the last one.
+    /// Counts one event against the limit and returns `true` if the limit is reached.
     pub(super) fn count_down(&mut self) -> bool {
         match &mut self.limit {
             None => false,
