@@ -287,7 +287,7 @@ async fn a_drained_node_leads_nothing_and_a_chosen_one_does_while_events_go_on()
     // For a second its last answer counts, and what it lacks is the reason.
     eventually("a node that does not answer", DEADLINE, async || {
         let refused = first[1].transfer_leadership("events/0", ids[0]).await.expect_err("it does not run");
-        ensure!(refused.message().contains("does not answer"), "{refused}");
+        ensure!(refused.message().contains("is not responding"), "{refused}");
         Ok(())
     })
     .await?;

@@ -1,4 +1,4 @@
-//! The cluster as its operators see and change it, from any of its nodes.
+//! Operator commands that inspect and change the cluster. They work on any node.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,23 +12,23 @@ use tokio::time::timeout;
 
 use crate::{Directory, TcpTransport, founders::FounderStanding};
 
-/// Longest wait until this node sees a leader that has taken over.
+/// How long to wait for this node to observe the new leader after a leadership transfer.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
 
-/// Cheap to clone.
+/// A handle for cluster administration. Cheap to clone.
 #[derive(Clone)]
 pub struct ClusterControl {
     pub catalog: Catalog,
     pub directory: Directory,
-    /// None of a node that is alone.
+    /// `None` in a single-node deployment.
     pub transport: Option<TcpTransport>,
 }
 
-/// The nodes of a cluster and the partitions that they keep, at one moment and as one of them sees them.
+/// A snapshot of the cluster's nodes and partitions, as seen by one node.
 #[derive(Clone, Debug)]
 pub struct ClusterStatus {
     pub nodes: Vec<NodeStatus>,
-    /// In the order of stream and index.
+    /// Sorted by stream, then by index.
     pub partitions: Vec<PartitionStatus>,
 }
 
@@ -36,27 +36,27 @@ pub struct ClusterStatus {
 pub struct NodeStatus {
     pub broker: Broker,
     pub state: NodeState,
-    /// True if it votes in the catalog's group.
+    /// Whether the node is a voter in the catalog's Raft group.
     pub votes_in_catalog: bool,
-    /// True if it makes the catalog's changes.
+    /// Whether the node is the catalog leader.
     pub leads_catalog: bool,
-    /// True if it is to lead nothing while another can.
+    /// Whether the node is drained. A drained node only leads a group if no other node can.
     pub is_drained: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
-    /// Answers on its peer port.
+    /// The node responds on its peer port.
     Up,
     Down,
-    /// Was told to take another's place, and has not come yet.
+    /// The node is registered as a replacement but has not joined yet.
     Expected,
 }
 
 #[derive(Clone, Debug)]
 pub struct PartitionStatus {
     pub partition: PartitionId,
-    /// None during an election, or if this node does not know.
+    /// `None` during an election, or if the leader is unknown to this node.
     pub leader: Option<BrokerId>,
     pub replicas: Vec<ReplicaStatus>,
 }
@@ -69,56 +69,60 @@ pub struct ReplicaStatus {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
-    /// Counts for the majority.
+    /// The replica counts toward the quorum.
     Voter,
-    /// Receives the log, and counts when it has all of it.
+    /// The replica is a learner. It becomes a voter once it has the whole log.
     CatchingUp,
-    /// Placed, and not in the partition's group yet.
+    /// The catalog has placed the replica, but it has not joined the partition's Raft group yet.
     Placed,
 }
 
-/// A node cannot be replaced as things are.
+/// An error from replacing a node.
 #[derive(Debug, thiserror::Error)]
 pub enum MembershipChangeError {
-    #[error("this node is alone: it has no peers that could be replaced")]
+    #[error("cannot replace a node in a single-node deployment")]
     Alone,
-    #[error("node {node} answers at {address}: stop it first; one that comes back later is refused")]
+    #[error("node {node} is still running at {address}: stop it first; a replaced node cannot rejoin")]
     Running { node: BrokerId, address: String },
-    /// The others are no majority without the node: a change of members could not be committed.
+    /// The remaining nodes have no quorum, so a membership change could not be committed.
     #[error(
-        "partition {partition} has no leader: bring back enough of the other nodes first, or its events could be lost"
+        "partition {partition} has no leader, so replacing a node could lose events: restore a quorum first"
     )]
     Leaderless { partition: PartitionId },
     #[error(transparent)]
     Change(#[from] ChangeError),
 }
 
-/// A partition does not get the leader that an operator chose.
+/// An error from transferring the leadership of a partition.
 #[derive(Debug, thiserror::Error)]
 pub enum LeaderChangeError {
-    #[error("there is no partition {name:?}: `fanfare cluster status --partitions` shows which there are")]
+    #[error("partition {name:?} does not exist: list partitions with `fanfare cluster status --partitions`")]
     UnknownPartition { name: String },
     #[error("node {node} is drained: undrain it first")]
     Drained { node: BrokerId },
-    #[error("node {node} has no copy of partition {partition}, or not all of it yet: it does not vote")]
+    #[error("node {node} is not a voter in partition {partition}: it has no replica or is still catching up")]
     NotVoter { node: BrokerId, partition: PartitionId },
-    #[error("node {node} does not answer the leader of partition {partition}: start it, or mend its network")]
+    #[error(
+        "node {node} is not responding to the leader of partition {partition}: start it or check its network"
+    )]
     Silent { node: BrokerId, partition: PartitionId },
-    #[error("node {node} lacks {entries} entries of partition {partition}: try again when it has caught up")]
+    #[error(
+        "node {node} is {entries} entries behind in partition {partition}: try again when it has caught up"
+    )]
     Behind { node: BrokerId, partition: PartitionId, entries: u64 },
     #[error("node {node} did not take over partition {partition} in time: try again")]
     NotTaken { node: BrokerId, partition: PartitionId },
-    #[error("partition {partition} has no leader that answers: try again")]
+    #[error("partition {partition} has no reachable leader: try again")]
     Leaderless { partition: PartitionId },
     #[error(transparent)]
     Change(#[from] ChangeError),
 }
 
 impl ClusterControl {
-    /// Asks every node whether it is there, for 2 s at most.
+    /// Returns the cluster status. Probes all other nodes concurrently, with a timeout of 2 seconds.
     ///
     /// # Errors
-    /// If the catalog has no leader.
+    /// Fails if the catalog has no leader.
     pub async fn status(&self) -> Result<ClusterStatus, ChangeError> {
         self.catalog.ensure_linearizable().await?;
         let cluster = self.catalog.view().cluster.clone();
@@ -140,12 +144,14 @@ impl ClusterControl {
         Ok(ClusterStatus { nodes, partitions: self.partitions(&cluster) })
     }
 
-    /// Lets an empty node at `address`, by default that of the old one, take the place of `node`, which must never come back.
-    /// Its replicas are made again from the others'. Answers at once with the number that the new node will have;
-    /// [`Self::status`] tells how far it is.
+    /// Registers an empty node at `address` as the replacement for `node`, which must never rejoin. `address` defaults
+    /// to the old node's address.
+    ///
+    /// Returns the new node's registration immediately. Its replicas are rebuilt from the other nodes in the
+    /// background, and [`Self::status`] reports the progress.
     ///
     /// # Errors
-    /// If the node is running, or the others could not agree without it. Nothing is changed then.
+    /// Fails without changing anything if `node` is still running or the remaining nodes have no quorum.
     pub async fn replace(
         &self,
         node: BrokerId,
@@ -156,7 +162,9 @@ impl ClusterControl {
         let cluster = self.catalog.view().cluster.clone();
         let unknown = || ChangeError::NotFound { kind: ObjectKind::Broker, name: node.to_string() };
         let old = cluster.brokers.get(&node).ok_or_else(unknown)?;
-        if node == self.catalog.broker() || runs(transport.inquire(node.0, &old.address).await.ok(), node) {
+        if node == self.catalog.broker()
+            || is_running(transport.inquire(node.0, &old.address).await.ok(), node)
+        {
             return Err(MembershipChangeError::Running { node, address: old.address.clone() });
         }
         let partitions = self.partitions(&cluster);
@@ -164,45 +172,43 @@ impl ClusterControl {
             return Err(MembershipChangeError::Leaderless { partition: leaderless.partition });
         }
         let new = self.catalog.replace_broker(node, address.unwrap_or(&old.address)).await?;
-        tracing::info!(old = %node, new = %new.id, address = new.address, "another node is to take a node's place");
+        tracing::info!(old = %node, new = %new.id, address = new.address, "registered a replacement node");
         Ok(new)
     }
 
-    /// Lets `node` lead nothing while another can, until [`Self::undrain`]. Answers at once; [`Self::status`] tells what it
-    /// still leads.
+    /// Moves all leaderships off `node` until [`Self::undrain`] is called. Returns immediately. Use [`Self::status`] to
+    /// check what the node still leads.
     ///
     /// # Errors
-    /// If there is no such node, or it is the last that is not drained.
+    /// Fails if the node does not exist or all other nodes are already drained.
     pub async fn drain(&self, node: BrokerId) -> Result<(), ChangeError> {
         self.catalog.change_cluster(ClusterChange::Drain { broker: node }).await?;
-        tracing::info!(%node, "a node is drained: others are to lead what it leads");
+        tracing::info!(%node, "node drained, moving its leaderships to other nodes");
         Ok(())
     }
 
-    /// Lets `node` lead again. It gets its leaderships back one by one.
+    /// Allows `node` to lead again. Its leaderships move back one at a time.
     ///
     /// # Errors
-    /// If there is no such node.
+    /// Fails if the node does not exist.
     pub async fn undrain(&self, node: BrokerId) -> Result<(), ChangeError> {
         self.catalog.change_cluster(ClusterChange::Undrain { broker: node }).await?;
-        tracing::info!(%node, "a node is no longer drained: it may lead");
+        tracing::info!(%node, "node undrained, it can lead again");
         Ok(())
     }
 
-    /// Raises the cluster to this program's format version, and answers that. A node with an older program cannot go on.
-    ///
-    /// # Errors
-    /// If the catalog does not take the change.
+    /// Raises the cluster's format version to that of this binary and returns it. Nodes that run an older binary cannot
+    /// continue afterwards.
     pub async fn upgrade(&self) -> Result<u32, ChangeError> {
         self.catalog.change_cluster(ClusterChange::Upgrade { format_version: FORMAT_VERSION }).await?;
         Ok(FORMAT_VERSION)
     }
 
-    /// Lets `node` lead the partition of this name, now and whenever it can. Returns when it does, after a few seconds at
-    /// most.
+    /// Makes `node` the current and preferred leader of the partition called `name`. Waits up to a few seconds for the
+    /// transfer to complete.
     ///
     /// # Errors
-    /// If it cannot take over at once. Another node leads on then.
+    /// Fails if the node cannot take over immediately. Another node continues to lead in that case.
     pub async fn transfer_leadership(&self, name: &str, node: BrokerId) -> Result<(), LeaderChangeError> {
         self.catalog.ensure_linearizable().await?;
         let cluster = self.catalog.view().cluster.clone();
@@ -237,8 +243,8 @@ impl ClusterControl {
             return NodeState::Expected;
         }
         let Some(transport) = &self.transport else { return NodeState::Down };
-        let answer = transport.inquire(broker.id.0, &broker.address).await.ok();
-        if runs(answer, broker.id) { NodeState::Up } else { NodeState::Down }
+        let response = transport.inquire(broker.id.0, &broker.address).await.ok();
+        if is_running(response, broker.id) { NodeState::Up } else { NodeState::Down }
     }
 
     fn partitions(&self, cluster: &ClusterView) -> Vec<PartitionStatus> {
@@ -259,14 +265,14 @@ impl LeaderChangeError {
     }
 }
 
-fn runs(answer: Option<FounderStanding>, node: BrokerId) -> bool {
-    match answer {
+fn is_running(response: Option<FounderStanding>, node: BrokerId) -> bool {
+    match response {
         Some(FounderStanding::Member(own) | FounderStanding::Founded(own)) => own.node == node.0,
         Some(FounderStanding::Empty) | None => false,
     }
 }
 
-/// The node that leads a partition in which this one has `role`.
+/// Returns the leader of `partition`, given that this node has `role` in it.
 fn leader_of(role: Role, partition: PartitionId, cluster: &ClusterView, own: BrokerId) -> Option<BrokerId> {
     match role {
         Role::Leader { .. } => Some(own),

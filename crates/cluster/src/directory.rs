@@ -1,4 +1,4 @@
-//! The directory: the location of each partition, as a watch.
+//! The directory, which tracks the current location of each partition.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,31 +12,31 @@ use tokio::{
 
 use crate::forward::{AppendForwarder, NoForwarder, RemoteAppend};
 
-/// Longest wait for a replica that is starting.
+/// How long to wait for a replica to recover after startup.
 const RECOVERY_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Pause before a leader that does not answer is asked again.
+/// The delay before retrying an unresponsive leader.
 const RETRY: Duration = Duration::from_millis(5);
 
 /// The location of one partition.
 #[derive(Clone)]
 pub enum Location {
-    /// A replica is on this node.
+    /// This node has a replica.
     Local(Partition),
-    /// All replicas are on other brokers; `leader` is the one to ask, at `address`.
+    /// All replicas are on other nodes. Requests go to `leader` at `address`.
     Remote { leader: BrokerId, address: String },
 }
 
-/// The locations of all partitions at one moment, in the order of stream and index.
+/// A snapshot of all partition locations, sorted by stream, then by index.
 pub type Locations = BTreeMap<PartitionId, Location>;
 
-/// A partition cannot be used through this node.
+/// An error from looking up a partition on this node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RouteError {
     #[error("partition {partition} does not exist")]
     NotFound { partition: PartitionId },
-    #[error("partition {partition} is on broker {leader}")]
+    #[error("partition {partition} is on node {leader}")]
     NotLocal { partition: PartitionId, leader: BrokerId },
-    #[error("partition {partition} has not applied yet what was acknowledged before this start: retry")]
+    #[error("partition {partition} is still recovering after a restart: retry")]
     Recovering { partition: PartitionId },
 }
 
@@ -51,14 +51,14 @@ impl RouteError {
     }
 }
 
-/// Nothing was appended: the producer may find the partition elsewhere, or later.
+/// Nothing was appended, so the producer can safely retry later or on another node.
 impl From<RouteError> for AppendError {
     fn from(error: RouteError) -> Self {
         Self::NotLeader { partition: error.partition(), leader: None }
     }
 }
 
-/// The locations of all partitions. Cheap to clone; clones see every change.
+/// A live view of all partition locations. Cheap to clone.
 #[derive(Clone)]
 pub struct Directory {
     locations: watch::Receiver<Arc<Locations>>,
@@ -66,13 +66,13 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// A directory that follows `locations`, and hands appends to remote partitions to `forwarder`.
+    /// Creates a directory that follows `locations` and sends appends for remote partitions through `forwarder`.
     #[must_use]
     pub fn new(locations: watch::Receiver<Arc<Locations>>, forwarder: Arc<dyn AppendForwarder>) -> Self {
         Self { locations, forwarder }
     }
 
-    /// A directory of partitions that are all on this node and stay there.
+    /// Creates a fixed directory in which every partition is local.
     #[must_use]
     pub fn of_local(partitions: impl IntoIterator<Item = Partition>) -> Self {
         let locations =
@@ -80,17 +80,17 @@ impl Directory {
         Self::new(watch::Sender::new(Arc::new(locations)).subscribe(), Arc::new(NoForwarder))
     }
 
-    /// The locations, as a watch. It ends with the task that opens and closes the replicas of this node; the last
-    /// value stays.
+    /// Subscribes to location changes. The channel closes, keeping its last value, when the task that manages this
+    /// node's replicas exits.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<Locations>> {
         self.locations.clone()
     }
 
-    /// The replica of `partition` on this node.
+    /// Returns this node's replica of `partition`.
     ///
     /// # Errors
-    /// If the partition does not exist, or has no replica here.
+    /// Fails if the partition does not exist or has no replica on this node.
     pub fn local(&self, partition: PartitionId) -> Result<Partition, RouteError> {
         match self.locations.borrow().get(&partition) {
             Some(Location::Local(local)) => Ok(local.clone()),
@@ -99,23 +99,23 @@ impl Directory {
         }
     }
 
-    /// All replicas on this node, in the order of stream and index.
+    /// Returns all replicas on this node, sorted by stream, then by index.
     #[must_use]
     pub fn all_local(&self) -> Vec<Partition> {
         self.locations.borrow().values().filter_map(Location::local).cloned().collect()
     }
 
-    /// The replica of `partition` on this node, when it has applied all that was acknowledged: before, events would look
-    /// missing that are there. Waits for a few seconds at most.
+    /// Returns this node's replica of `partition` once it has applied every acknowledged write. Reading it earlier
+    /// could miss committed events. Waits up to 5 seconds.
     ///
     /// # Errors
-    /// As [`Self::local`], or [`RouteError::Recovering`].
+    /// Returns [`RouteError::Recovering`] on timeout, and otherwise fails like [`Self::local`].
     pub async fn recovered(&self, partition: PartitionId) -> Result<Partition, RouteError> {
         let local = self.local(partition)?;
         let role = local.role();
         let recovered = async {
             loop {
-                // A failed replica answers with its failure.
+                // Return a failed replica as it is. Using it reports the failure.
                 if *role.borrow() == Role::Failed || local.ensure_linearizable().await {
                     return;
                 }
@@ -126,10 +126,7 @@ impl Directory {
         recovered.map(|()| local).map_err(|_| RouteError::Recovering { partition })
     }
 
-    /// As [`Self::recovered`], without a wait: a replica that follows a leader may be a moment behind it.
-    ///
-    /// # Errors
-    /// As [`Self::recovered`].
+    /// Like [`Self::recovered`], but does not wait. A follower may be slightly behind its leader.
     pub fn recovered_now(&self, partition: PartitionId) -> Result<Partition, RouteError> {
         let local = self.local(partition)?;
         let role = *local.role().borrow();
@@ -141,16 +138,16 @@ impl Directory {
         }
     }
 
-    /// The stream's partitions, wherever they are, in the order of their indexes.
+    /// Returns the stream's local and remote partitions, sorted by index.
     #[must_use]
     pub fn partitions_of(&self, stream: Stream) -> Vec<PartitionId> {
         range(&self.locations.borrow(), stream).map(|(partition, _)| *partition).collect()
     }
 
-    /// Appends the batch wherever the partition is, and waits until the batch is committed.
+    /// Appends the batch to a local or remote partition and waits for it to commit.
     ///
     /// # Errors
-    /// As [`Partition::append`]; a partition that cannot be reached from here has no leader.
+    /// Fails like [`Partition::append`]. An unreachable partition is reported as having no leader.
     pub async fn append(&self, partition: PartitionId, batch: RecordBatch) -> Result<Appended, AppendError> {
         let location = self.locations.borrow().get(&partition).cloned();
         match location {
@@ -183,8 +180,8 @@ impl Directory {
         }
     }
 
-    /// Waits until every partition of this node has a leader or has failed. A partition that has neither within `wait_max`
-    /// is logged and comes up later: a damaged log must not keep the others from serving.
+    /// Waits up to `wait_max` for every local partition to have a leader or fail. Partitions that time out are logged
+    /// and continue starting in the background, so that one damaged log does not block the others.
     pub async fn wait_for_leaders(&self, wait_max: Duration) {
         let waits = self.all_local().into_iter().map(|partition| async move {
             let mut role = partition.role();
@@ -193,7 +190,7 @@ impl Directory {
             if !matches!(timeout(wait_max, decided).await, Ok(Ok(_))) {
                 tracing::warn!(
                     partition = %partition.id(),
-                    "the partition has no leader yet; the node serves without it until there is one"
+                    "partition has no leader yet, serving other partitions in the meantime"
                 );
             }
         });
@@ -202,7 +199,7 @@ impl Directory {
 }
 
 impl Location {
-    /// The replica on this node, if there is one.
+    /// Returns the local replica, if any.
     #[must_use]
     pub fn local(&self) -> Option<&Partition> {
         match self {

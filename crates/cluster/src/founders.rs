@@ -1,13 +1,13 @@
-//! The list of a cluster's first nodes, as each of them has it in its configuration.
+//! The list of initial cluster members, which every node has in its configuration.
 
 use fanfare_log::Identity;
 use fanfare_model::ReplicaId;
 use fanfare_raft::Member;
 
-const FOUNDERS: usize = 3;
+const INITIAL_MEMBERS: usize = 3;
 
-/// The first nodes of a cluster, by the addresses of their peer ports. Their numbers are their places in the order of the
-/// addresses, from 1.
+/// The initial members of a cluster, identified by their peer addresses. Node ids are assigned from 1 in sorted address
+/// order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founders {
     addresses: Vec<String>,
@@ -17,21 +17,22 @@ pub struct Founders {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FoundersError {
-    #[error("names {count} nodes: a cluster is founded by three")]
+    #[error("lists {count} nodes, but a cluster needs exactly three initial members")]
     Count { count: usize },
-    #[error("names {address} twice")]
+    #[error("lists {address} twice")]
     Twice { address: String },
 }
 
 impl Founders {
-    /// `own` is the address of this node: one of them, unless it is to take a lost node's place elsewhere.
+    /// Creates the list. `own` is this node's address. It is one of `addresses` unless this node replaces a lost node
+    /// at a new address.
     ///
     /// # Errors
-    /// If there are not three different `addresses`.
+    /// Fails unless there are exactly three distinct `addresses`.
     pub fn new(own: &str, addresses: &[String]) -> Result<Self, FoundersError> {
         let mut addresses = addresses.to_vec();
         addresses.sort_unstable();
-        if addresses.len() != FOUNDERS {
+        if addresses.len() != INITIAL_MEMBERS {
             return Err(FoundersError::Count { count: addresses.len() });
         }
         if let Some([twice, _]) = addresses.array_windows().find(|[one, next]| one == next) {
@@ -40,25 +41,25 @@ impl Founders {
         Ok(Self { addresses, own: own.to_owned() })
     }
 
-    /// The number of this node; none if it is no founder.
+    /// Returns this node's id, or `None` if it is not an initial member.
     #[must_use]
     pub fn number(&self) -> Option<u64> {
         (1..).zip(&self.addresses).find_map(|(number, address)| (*address == self.own).then_some(number))
     }
 
-    /// False of a number that was given to a node in a lost one's place.
+    /// Returns whether `node` is the id of an initial member rather than a replacement node.
     #[must_use]
     pub fn is_founder(node: u64) -> bool {
-        node <= FOUNDERS as u64
+        node <= INITIAL_MEMBERS as u64
     }
 
-    /// The address of this node.
+    /// Returns this node's address.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.own
     }
 
-    /// All founders as members of a group in which replica and node have the same number.
+    /// Returns the initial members as a Raft group in which each replica id equals the node id.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
         let member = |(node, address): (u64, &String)| Member {
@@ -69,26 +70,26 @@ impl Founders {
         (1..).zip(&self.addresses).map(member).collect()
     }
 
-    /// The other founders, with their numbers.
+    /// Returns the ids and addresses of the other initial members.
     pub(crate) fn others(&self) -> impl Iterator<Item = (u64, &str)> {
         let all = (1..).zip(self.addresses.iter().map(String::as_str));
         all.filter(|(_, address)| *address != self.own)
     }
 
-    /// The list as one text, the same at each founder.
+    /// Formats the list. The result is identical on all initial members.
     pub(crate) fn text(&self) -> String {
         self.addresses.join(", ")
     }
 }
 
-/// How far one of the first nodes belongs to a cluster.
+/// The bootstrap state of an initial member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FounderStanding {
-    /// It has no data directory.
+    /// The node has no data directory.
     Empty,
-    /// It has an identity, and has not heard that all founders have one.
+    /// The node has an identity but has not confirmed that all initial members have one.
     Member(Identity),
-    /// All founders were members: its groups may be open.
+    /// All initial members have joined, so the node may have opened its Raft groups.
     Founded(Identity),
 }
 
@@ -97,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn founders_are_numbered_alike_in_any_order_of_the_list() {
+    fn initial_member_ids_do_not_depend_on_list_order() {
         let founders = |own, list: &[&str]| {
             Founders::new(own, &list.iter().map(ToString::to_string).collect::<Vec<_>>())
         };
@@ -109,7 +110,7 @@ mod tests {
         let elsewhere = founders("d:1", &["a:1", "b:1", "c:1"]).unwrap();
         assert_eq!((elsewhere.number(), elsewhere.others().count()), (None, 3));
         for (own, list, expected) in
-            [("a", &["a", "b"][..], "names 2 nodes"), ("a", &["a", "b", "b"], "names b twice")]
+            [("a", &["a", "b"][..], "lists 2 nodes"), ("a", &["a", "b", "b"], "lists b twice")]
         {
             let refused = founders(own, list).unwrap_err().to_string();
             assert!(refused.contains(expected), "{refused}");

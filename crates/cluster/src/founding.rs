@@ -1,12 +1,14 @@
-//! The founding of a cluster by its first nodes, in any order of starts, however often any of them is interrupted.
+//! Cluster bootstrap. The initial members can start in any order and be interrupted at any point.
 //!
 //! ```text
-//! empty ── all others were reached, and none knows a cluster that stands ──► member ── all others are members ──► founded
+//! Empty ── all peers respond, none is Founded ──► Member ── all peers are members ──► Founded
 //! ```
-//! The first founder draws the cluster's id, the others take it over. No group is opened before a node is founded, so
-//! until then nothing can be lost that a founder has forgotten. A node that is empty when another is founded has lost its
-//! data. It may have voted, so it does not come back as itself: it waits until an operator gives it the place of a new
-//! node.
+//!
+//! Node 1 generates the cluster id and the others adopt it. A node opens no Raft group before it is `Founded`, so
+//! losing a data directory before then is harmless.
+//!
+//! A node that is `Empty` while another is `Founded` has lost its data. It may have voted already, so it cannot rejoin
+//! under its old id. It waits until an operator registers it as a replacement node.
 
 mod plan;
 
@@ -17,21 +19,21 @@ use fanfare_log::{ClusterMember, Identity};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use self::plan::{Answer, FoundingStep};
+use self::plan::{BootstrapStep, PeerState};
 use crate::{
     founders::{FounderStanding, Founders},
     peer::{HandshakeError, TcpTransport},
 };
 
-/// Pause between two rounds of questions.
+/// The delay between polls of the other members.
 const ROUND: Duration = Duration::from_millis(200);
 
-/// The cluster cannot be founded as things are. The text says what to do.
+/// A bootstrap error that needs operator action. The message includes the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct FoundingError(pub(crate) String);
+pub struct BootstrapError(pub(crate) String);
 
-/// Brings this node to its place among the founders.
+/// Runs the bootstrap protocol for this node.
 pub struct Founding {
     pub transport: TcpTransport,
     pub founders: Arc<Founders>,
@@ -39,76 +41,80 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// The place that the data directory of this node, which has none, is to be made for. Waits for the other founders, or,
-    /// if their cluster stands already, for an operator who lets this node take the place of a lost one.
+    /// Determines the cluster id and node id for this node's new data directory. Waits for the other initial members
+    /// or, if the cluster already exists, for an operator to register this node as a replacement.
     ///
     /// # Errors
-    /// If another founder belongs to a different cluster than the others.
-    pub async fn place(&self) -> Result<ClusterMember, FoundingError> {
+    /// Fails if the other initial members belong to different clusters.
+    pub async fn place(&self) -> Result<ClusterMember, BootstrapError> {
         let Some(node) = self.founders.number() else {
             tracing::warn!(
-                "cluster.initial_peers does not name this node, {}: correct one of them if it is to be one of the first",
+                "this node's address {} is not in cluster.initial_peers: if it is an initial member, fix the address \
+                 or the list",
                 self.founders.address()
             );
-            return Ok(self.await_place().await);
+            return Ok(self.await_replacement().await);
         };
         match self.decide(FounderStanding::Empty).await? {
-            FoundingStep::Join { cluster } => Ok(ClusterMember { cluster, node }),
-            FoundingStep::TakePlace => Ok(self.await_place().await),
-            FoundingStep::Found | FoundingStep::Draw | FoundingStep::Wait { .. } => {
+            BootstrapStep::Join { cluster } => Ok(ClusterMember { cluster, node }),
+            BootstrapStep::AwaitReplacement => Ok(self.await_replacement().await),
+            BootstrapStep::Finish | BootstrapStep::CreateCluster | BootstrapStep::Wait { .. } => {
                 Ok(ClusterMember::first(&self.environment))
             }
         }
     }
 
-    async fn await_place(&self) -> ClusterMember {
+    async fn await_replacement(&self) -> ClusterMember {
         let own = self.founders.address();
         tracing::warn!(
-            "this node's data directory is empty, and the cluster stands without it. If its volume is not mounted, or the path \
-             is wrong: correct that. If the data of a node is lost: let this one take its place with `fanfare cluster replace \
-             NODE --address {own}`. Waiting for that"
+            "this node's data directory is empty, but the cluster already exists. Check that the volume is mounted and \
+             the path is correct. If a node has lost its data, replace it with this one by running \
+             `fanfare cluster replace NODE --address {own}`. Waiting to be registered as a replacement"
         );
         loop {
-            let asked = self.founders.others().map(|(_, other)| self.transport.ask_place(other, own));
+            let asked =
+                self.founders.others().map(|(_, other)| self.transport.request_assignment(other, own));
             if let Some(place) = join_all(asked).await.into_iter().find_map(Result::ok) {
-                tracing::info!(node = place.node, "this node takes the place of a lost one");
+                tracing::info!(node = place.node, "joining the cluster as a replacement node");
                 return place;
             }
             sleep(ROUND).await;
         }
     }
 
-    /// Returns when all founders are members of the cluster of `own`, this node's identity.
+    /// Waits until all initial members have joined the cluster. `own` is this node's identity.
     ///
     /// # Errors
-    /// If another founder belongs to a different cluster.
-    pub async fn complete(&self, own: Identity) -> Result<(), FoundingError> {
+    /// Fails if another initial member belongs to a different cluster.
+    pub async fn complete(&self, own: Identity) -> Result<(), BootstrapError> {
         self.transport.stand_as(FounderStanding::Member(own));
         self.decide(FounderStanding::Member(own)).await.map(drop)
     }
 
-    /// The first step that is not to wait.
-    async fn decide(&self, own: FounderStanding) -> Result<FoundingStep, FoundingError> {
-        let mut told = String::new();
+    /// Polls the other members until the next step is something other than waiting.
+    async fn decide(&self, own: FounderStanding) -> Result<BootstrapStep, BootstrapError> {
+        let mut last_logged = String::new();
         loop {
-            let step = plan::next(own, self.founders.number(), &self.ask_others().await)?;
-            let FoundingStep::Wait { why } = step else { return Ok(step) };
-            if why != told {
-                tracing::info!("founding the cluster: {why}");
-                told = why;
+            let step = plan::next(own, self.founders.number(), &self.poll_others().await)?;
+            let BootstrapStep::Wait { why } = step else { return Ok(step) };
+            if why != last_logged {
+                tracing::info!("bootstrapping the cluster: {why}");
+                last_logged = why;
             }
             sleep(ROUND).await;
         }
     }
 
-    async fn ask_others(&self) -> Vec<Answer> {
+    async fn poll_others(&self) -> Vec<PeerState> {
         let asked = self.founders.others().map(|(number, address)| async move {
             let standing = match self.transport.inquire(number, address).await {
                 Ok(standing) => Ok(standing),
-                Err(HandshakeError::Refused(reason)) => Err(format!("{address} refuses this node: {reason}")),
-                Err(error) => Err(format!("{address} is not reached: {error}")),
+                Err(HandshakeError::Refused(reason)) => {
+                    Err(format!("{address} rejected this node: {reason}"))
+                }
+                Err(error) => Err(format!("{address} is unreachable: {error}")),
             };
-            Answer { number, standing }
+            PeerState { number, standing }
         });
         join_all(asked).await
     }

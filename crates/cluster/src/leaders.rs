@@ -1,5 +1,5 @@
-//! Leaderships, spread over the nodes that are not drained. Restarts would leave all of them with the nodes that stood
-//! longest.
+//! Balances partition leadership across the nodes that are not drained. Without this, restarts would concentrate all
+//! leaderships on the nodes with the longest uptime.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,14 +11,14 @@ use tokio::time::sleep;
 use crate::Directory;
 
 const ROUND: Duration = Duration::from_secs(10);
-/// Rounds that a partition is led by another node than it should be before that changes: a node that stops has handed its
-/// leaderships over, and must not get them back meanwhile.
+/// The number of rounds for which a partition must have the wrong leader before it is rebalanced. The delay keeps a
+/// node that is shutting down from reclaiming the leaderships that it has just handed over.
 const ROUNDS_MIN: u32 = 3;
-/// Pause between two looks of a drained node at what it leads: an election may give it something.
+/// How often a drained node checks whether it leads anything. It can still win an election at any time.
 const DRAINED_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Takes the partitions that this node should lead from the nodes that do, while its disk is well; one in each round,
-/// because each pauses its events for a moment.
+/// Reclaims the partitions that this node should lead, as long as its disk is healthy. Transfers at most one per round,
+/// because each transfer briefly pauses the partition.
 pub(crate) async fn take_back(
     catalog: Catalog,
     directory: Directory,
@@ -32,8 +32,8 @@ pub(crate) async fn take_back(
             let replica = wanted_leader(&cluster, partition.id()).filter(|wanted| wanted.broker == own)?;
             Some(Successor { partition, replica })
         };
-        let is_well = disk() == DiskCondition::Well;
-        let followed = directory.all_local().into_iter().filter(|partition| is_well && follows(partition));
+        let is_healthy = disk() == DiskCondition::Well;
+        let followed = directory.all_local().into_iter().filter(|partition| is_healthy && follows(partition));
         let mut missing: Vec<_> = followed.filter_map(wanted).collect();
         rounds.retain(|known, _| missing.iter().any(|successor| successor.partition.id() == *known));
         missing.retain(|successor| {
@@ -41,30 +41,30 @@ pub(crate) async fn take_back(
             *seen += 1;
             *seen >= ROUNDS_MIN
         });
-        let Some((successor, taken)) = first_asked(missing, Successor::ask).await else { continue };
+        let Some((successor, taken)) = first_transfer(missing, Successor::ask).await else { continue };
         let partition = successor.partition.id();
         match taken {
-            Taken::Yes => tracing::info!(%partition, "took a leadership back, so that nodes lead alike"),
+            Taken::Yes => tracing::info!(%partition, "reclaimed leadership to balance the cluster"),
             Taken::No => {
-                tracing::warn!(%partition, "did not get a leadership back in time; others come first now");
+                tracing::warn!(%partition, "leadership transfer timed out, rebalancing other partitions first");
                 rounds.remove(&partition);
             }
         }
     }
 }
 
-/// Gives everything away that this node leads while it is drained, the catalog too, one group after the other.
-pub(crate) async fn lead_nothing_when_drained(catalog: Catalog, directory: Directory) {
+/// While this node is drained, transfers its catalog and partition leaderships to other nodes, one at a time.
+pub(crate) async fn shed_leadership_when_drained(catalog: Catalog, directory: Directory) {
     let (mut views, own) = (catalog.watch(), catalog.broker());
     loop {
         let drained = views.wait_for(|view| view.cluster.drained.contains(&own)).await;
         let Ok(cluster) = drained.map(|view| view.cluster.clone()) else { return };
         let others = cluster.brokers.keys().copied().filter(|broker| !cluster.drained.contains(broker));
-        first_asked(others, |broker| catalog.offer_leadership(broker)).await;
+        first_transfer(others, |broker| catalog.offer_leadership(broker)).await;
         for partition in led(&directory) {
             let successors = successors(&cluster, partition.id()).into_iter();
             let successors = successors.map(|replica| Successor { partition: partition.clone(), replica });
-            first_asked(successors, Successor::ask).await;
+            first_transfer(successors, Successor::ask).await;
         }
         sleep(DRAINED_INTERVAL).await;
     }
@@ -76,9 +76,9 @@ enum Taken {
     No,
 }
 
-/// Makes offers until one reaches a successor. Whoever cannot take over costs nothing; a successor that does not answer the
-/// offer pauses the partition, which is enough at a time.
-async fn first_asked<T: Clone, O: Future<Output = Result<(), LeadershipError>>>(
+/// Offers leadership to each candidate in turn until a transfer starts. Skipping an ineligible candidate is free, but a
+/// transfer that times out pauses the partition, so no further candidates are tried after one.
+async fn first_transfer<T: Clone, O: Future<Output = Result<(), LeadershipError>>>(
     candidates: impl IntoIterator<Item = T>,
     offer: impl Fn(T) -> O,
 ) -> Option<(T, Taken)> {
@@ -97,7 +97,7 @@ async fn first_asked<T: Clone, O: Future<Output = Result<(), LeadershipError>>>(
     None
 }
 
-/// A partition, and the replica that may lead it in place of the present leader.
+/// A partition and a replica that could replace its current leader.
 #[derive(Clone)]
 struct Successor {
     partition: Partition,
@@ -114,15 +114,15 @@ fn follows(partition: &Partition) -> bool {
     matches!(*partition.role().borrow(), Role::Follower { .. })
 }
 
-/// The partitions that this node leads.
+/// Returns the partitions that this node leads.
 fn led(directory: &Directory) -> Vec<Partition> {
     let mut led = directory.all_local();
     led.retain(|partition| matches!(*partition.role().borrow(), Role::Leader { .. }));
     led
 }
 
-/// The replica that should lead a partition: the one that an operator chose, or else the one whose turn it is, so that each
-/// node leads as many partitions as the others. The turns of a drained node are shared by the others.
+/// Returns the replica that should lead a partition. An operator's preference wins. Otherwise partitions are assigned
+/// round-robin, and the share of a drained node is spread over the other nodes.
 fn wanted_leader(cluster: &ClusterView, partition: PartitionId) -> Option<PlacedReplica> {
     let placed: Vec<_> = cluster.replicas.iter().filter(|placed| placed.partition == partition).collect();
     let may_lead: Vec<_> =
@@ -139,7 +139,7 @@ fn wanted_leader(cluster: &ClusterView, partition: PartitionId) -> Option<Placed
     Some(*may_lead[other])
 }
 
-/// The replicas that may lead a partition, the one that should first.
+/// Returns the replicas that are eligible to lead a partition, starting with the preferred one.
 fn successors(cluster: &ClusterView, partition: PartitionId) -> Vec<PlacedReplica> {
     let wanted = wanted_leader(cluster, partition);
     let is_other = |placed: &&PlacedReplica| {
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn each_node_that_is_not_drained_is_wanted_to_lead_as_many_partitions_as_the_others() {
+    fn leaderships_are_balanced_across_undrained_nodes() {
         let leads = |drained: &[u64]| {
             let wanted = wanted(&cluster(drained));
             NODES.map(|node| wanted.iter().filter(|leader| **leader == node).count())
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chosen_leader_is_wanted_unless_it_is_drained() {
+    fn preferred_leader_wins_unless_it_is_drained() {
         let choose = |mut cluster: ClusterView| {
             let first = |placed: &&mut PlacedReplica| placed.broker == BrokerId(57);
             cluster.replicas.iter_mut().find(first).unwrap().preferred = true;
@@ -215,21 +215,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_other_is_asked_after_a_successor_that_did_not_take_over() {
+    async fn timed_out_transfer_skips_the_remaining_candidates() {
         use LeadershipError::{Behind, NotLeader, NotTaken, NotVoter, Silent};
         let table = [
             (vec![Err(Silent), Ok(()), Ok(())], Some((1, Taken::Yes)), 2),
             (vec![Err(Behind { entries: 65 }), Err(NotTaken), Ok(())], Some((1, Taken::No)), 2),
             (vec![Err(NotVoter), Err(NotLeader)], None, 2),
         ];
-        for (answers, expected, offers) in table {
+        for (responses, expected, offers) in table {
             let asked = RefCell::new(0);
             let offer = |candidate: usize| {
                 *asked.borrow_mut() += 1;
-                std::future::ready(answers[candidate])
+                std::future::ready(responses[candidate])
             };
-            assert_eq!(first_asked(0..answers.len(), offer).await, expected, "{answers:?}");
-            assert_eq!(asked.into_inner(), offers, "{answers:?}");
+            assert_eq!(first_transfer(0..responses.len(), offer).await, expected, "{responses:?}");
+            assert_eq!(asked.into_inner(), offers, "{responses:?}");
         }
     }
 }

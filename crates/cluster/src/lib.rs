@@ -1,7 +1,7 @@
-//! The place of every partition: one directory for all who need a partition, and the replicas of this node behind it.
+//! Cluster membership, the peer transport, and the placement and lookup of partition replicas.
 //!
-//! The catalog places replicas on brokers; [`Replicas`] opens and closes those of this node and publishes the
-//! [`Directory`]. No other crate holds partitions by number, so that a partition can move without its users knowing.
+//! The catalog assigns replicas to nodes. [`Replicas`] opens and closes this node's replicas and publishes them in the
+//! [`Directory`]. All other crates look partitions up there, so a partition can move without affecting its users.
 
 mod control;
 mod directory;
@@ -23,7 +23,7 @@ pub use self::{
     directory::{Directory, Location, Locations, RouteError},
     forward::{AppendForwarder, NoForwarder, RemoteAppend},
     founders::{FounderStanding, Founders, FoundersError},
-    founding::{Founding, FoundingError},
+    founding::{BootstrapError, Founding},
     peer::{PeerTls, TcpTransport},
     replicas::{OpenError, Replicas, ReplicasParts, StreamOptions, append_limits},
 };

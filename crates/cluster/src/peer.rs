@@ -1,8 +1,10 @@
-//! The wire between nodes: one TCP connection per peer and traffic class, which all groups share.
+//! The transport between nodes. All Raft groups share one TCP connection per peer and traffic class.
 //!
-//! A node dials each peer that it speaks to, and takes the answers from the same connection. So two nodes that speak to
-//! each other have two connections of each class, and it is never in doubt who dials. The connections to a peer
-//! live and end together: what was under way on any of them is lost, and is told as one break.
+//! A node dials every peer that it sends requests to and reads the responses from the same connection. Two nodes that
+//! send requests to each other therefore have two connections per class, and never need to agree on which one dials.
+//!
+//! All connections to a peer open and close together. If one fails, the in-flight messages on all of them are lost, and
+//! this is reported as a single disconnect.
 
 mod accepted;
 mod dialled;
@@ -36,31 +38,32 @@ use crate::{
 
 const INQUIRY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Connects this node with its peers over TCP. Cheap to clone.
+/// The TCP transport between this node and its peers. Cheap to clone.
 #[derive(Clone)]
 pub struct TcpTransport {
     handshake: Handshake,
-    /// None: connections have no TLS.
+    /// `None` for plaintext connections.
     tls: Option<PeerTls>,
-    /// Known when the host stands, which is made with this transport.
+    /// Set after construction, because the host that owns the inbox is created from this transport.
     inbox: Arc<OnceLock<Inbox>>,
-    /// The newest connection to each node.
+    /// The most recent connection to each node.
     peers: Arc<Mutex<BTreeMap<u64, Weak<DialledPeer>>>>,
-    /// Owner of the tasks that keep connections.
+    /// Tracks the tasks that maintain connections.
     tasks: TaskTracker,
-    /// The one that the transport was made in: a call of any runtime may be the first to need a peer.
+    /// The runtime in which the transport was created. Connection tasks run here regardless of which runtime first
+    /// needs the peer.
     runtime: Handle,
 }
 
 impl TcpTransport {
-    /// `own` is the identity of this node's data directory. `clock` hears those of the peers. Connections are kept by tasks
-    /// of `tasks`, which end when the host is dropped.
+    /// Creates a transport. `own` is the identity of this node's data directory, and `clock` receives the time that
+    /// each peer reports. Connection tasks are spawned on `tasks` and exit when the host is dropped.
     #[must_use]
     pub fn new(own: Identity, clock: Arc<MajorityClock>, tasks: TaskTracker) -> Self {
         Self::with_standing(None, FounderStanding::Founded(own), clock, tasks)
     }
 
-    /// The transport of one of a cluster's first nodes, which may not have an identity yet. Otherwise as [`Self::new`].
+    /// Like [`Self::new`], but for an initial member, which may not have an identity yet.
     #[must_use]
     pub fn of_founder(
         founders: Arc<Founders>,
@@ -89,18 +92,19 @@ impl TcpTransport {
         }
     }
 
-    /// The same transport with TLS.
+    /// Enables TLS.
     #[must_use]
     pub fn secured_by(self, tls: PeerTls) -> Self {
         Self { tls: Some(tls), ..self }
     }
 
-    /// The standing of this node from now on.
+    /// Sets the bootstrap state that this node reports to peers.
     pub fn stand_as(&self, standing: FounderStanding) {
         *self.handshake.standing.write() = standing;
     }
 
-    /// The nodes that this one speaks to, and whether each answers. One is taken to answer until it was tried.
+    /// Returns the peers that this node dials and whether each is reachable. A peer counts as reachable until a
+    /// connection attempt fails.
     #[must_use]
     pub fn peers(&self) -> BTreeMap<u64, bool> {
         let peers = self.peers.lock();
@@ -112,7 +116,7 @@ impl TcpTransport {
         self.handshake.roster.read().is_replaced(node)
     }
 
-    /// Asks node `number` how far it belongs to a cluster.
+    /// Requests the bootstrap state of node `number`.
     pub(crate) async fn inquire(
         &self,
         number: u64,
@@ -121,24 +125,29 @@ impl TcpTransport {
         self.ask(address, async |socket| self.handshake.inquire(socket, number).await).await
     }
 
-    /// Asks the node at `address` for the place that this node, which is empty and listens at `own`, is expected in.
-    pub(crate) async fn ask_place(&self, address: &str, own: &str) -> Result<ClusterMember, HandshakeError> {
-        self.ask(address, async |socket| handshake::ask_place(socket, own).await).await
+    /// Requests the cluster id and node id assigned to this empty node, which listens at `own`, from the node at
+    /// `address`.
+    pub(crate) async fn request_assignment(
+        &self,
+        address: &str,
+        own: &str,
+    ) -> Result<ClusterMember, HandshakeError> {
+        self.ask(address, async |socket| handshake::request_assignment(socket, own).await).await
     }
 
-    /// Puts one question on a connection of its own.
+    /// Sends one request on a dedicated connection.
     async fn ask<T>(
         &self,
         address: &str,
-        question: impl AsyncFnOnce(&mut PeerSocket) -> Result<T, HandshakeError>,
+        request: impl AsyncFnOnce(&mut PeerSocket) -> Result<T, HandshakeError>,
     ) -> Result<T, HandshakeError> {
-        let asked = async { question(&mut socket::connect(address, self.tls.as_ref()).await?).await };
-        let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
+        let asked = async { request(&mut socket::connect(address, self.tls.as_ref()).await?).await };
+        let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response");
         timeout(INQUIRY_TIMEOUT, asked).await.map_err(|_| timed_out())?
     }
 
-    /// Refuses nodes that were replaced, and lets in those that are expected in their places, as the catalog says until
-    /// `stop`.
+    /// Keeps the roster in sync with the catalog until `stop` is cancelled, so that replaced nodes are rejected and
+    /// their replacements are admitted.
     pub async fn follow_catalog(self, mut catalog: watch::Receiver<Arc<View>>, stop: CancellationToken) {
         loop {
             let roster = Roster::of(&catalog.borrow_and_update().cluster);
@@ -151,14 +160,14 @@ impl TcpTransport {
         }
     }
 
-    /// Hands everything that peers send to `inbox`, that of the host with this transport. To be called before a group is
-    /// opened on the host.
+    /// Routes all incoming messages to `inbox`, which belongs to the host that uses this transport. Call this before
+    /// opening any group on the host.
     pub fn deliver_to(&self, inbox: Inbox) {
-        // The first one stays: a host has one inbox.
+        // A host has only one inbox, so later calls have no effect.
         self.inbox.get_or_init(|| inbox);
     }
 
-    /// Accepts connections of peers until `stop`.
+    /// Accepts peer connections until `stop` is cancelled.
     pub async fn serve(self, listener: TcpListener, stop: CancellationToken) {
         listener::run(listener, self, stop).await;
     }

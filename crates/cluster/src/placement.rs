@@ -1,14 +1,14 @@
-//! Placement: which broker should keep which partition. Pure: the same cluster and streams give the same answer.
+//! Assigns partition replicas to nodes. The result depends only on the cluster view and the configured streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use fanfare_catalog::ClusterView;
 use fanfare_model::{BrokerId, PartitionId, Stream};
 
-/// The replicas that the cluster lacks: partitions to place, by broker.
+/// Returns the replicas that still need to be placed, grouped by node.
 ///
-/// A partition with fewer than `replicas` goes to the brokers that keep the fewest, the lowest id first, each of them once.
-/// What is placed stays where it is.
+/// A partition with fewer than `replicas` replicas is assigned to the least loaded nodes that do not already have it.
+/// Ties go to the lowest node id. Existing replicas never move.
 pub(crate) fn missing(
     cluster: &ClusterView,
     streams: &[(Stream, u16)],
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn each_partition_without_a_replica_goes_to_the_broker_with_the_fewest() {
+    fn unplaced_partitions_go_to_the_least_loaded_node() {
         type Case<'a> = (&'a [u64], &'a [(u16, u64)], u16, &'a [(u64, &'a [u16])]);
         let cases: &[Case<'_>] = &[
             (&[], &[], 3, &[]),
@@ -84,22 +84,22 @@ mod tests {
     }
 
     #[test]
-    fn streams_are_placed_apart() {
+    fn streams_are_placed_independently() {
         let streams = [(Stream::Events, 1), (Stream::DeadLetters, 1)];
         let missing = missing(&cluster(&[1], &[(0, 1)]), &streams, 1);
         assert_eq!(missing, BTreeMap::from([(BrokerId(1), vec![PartitionId::dead_letters(0)])]));
     }
 
     #[test]
-    fn replicas_of_a_partition_are_on_different_brokers() {
+    fn replicas_of_a_partition_are_on_different_nodes() {
         let partitions =
             |indexes: &[u16]| indexes.iter().copied().map(PartitionId::events).collect::<Vec<_>>();
         let of_three = missing(&cluster(&[1, 2, 3], &[(0, 2)]), &[(Stream::Events, 2)], 3);
         let expected = [(1, &[0, 1][..]), (2, &[1]), (3, &[0, 1])];
         assert_eq!(of_three, expected.map(|(id, indexes)| (BrokerId(id), partitions(indexes))).into());
         let of_four = missing(&cluster(&[1, 2, 3, 4], &[]), &[(Stream::Events, 4)], 3);
-        assert!(of_four.values().all(|placed| placed.len() == 3), "evenly: {of_four:?}");
+        assert!(of_four.values().all(|placed| placed.len() == 3), "uneven placement: {of_four:?}");
         let of_two = missing(&cluster(&[1, 2], &[]), &[(Stream::Events, 1)], 3);
-        assert_eq!(of_two.len(), 2, "there are no more");
+        assert_eq!(of_two.len(), 2, "only two nodes are available");
     }
 }

@@ -1,4 +1,4 @@
-//! The replicas of this node: those that the catalog places here are open, all others closed.
+//! Opens and closes this node's replicas to match the placement in the catalog.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -18,9 +18,9 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{AppendForwarder, Directory, Location, Locations, leaders, placement, scrub};
 
-/// Pause between two steps of a change of members.
+/// The delay between the steps of a membership change.
 const MEMBERS_INTERVAL: Duration = Duration::from_millis(200);
-/// Pause between two looks for damage that reading has met.
+/// How often to check whether reads have detected damage.
 const DAMAGE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// One configured stream.
@@ -28,21 +28,21 @@ const DAMAGE_INTERVAL: Duration = Duration::from_secs(5);
 pub struct StreamOptions {
     pub stream: Stream,
     pub partitions: u16,
-    /// Options of each of its partitions.
+    /// The options for each of the stream's partitions.
     pub partition: PartitionOptions,
 }
 
-/// The parts of a node that its replicas need.
+/// The dependencies of [`Replicas`].
 #[derive(Clone)]
 pub struct ReplicasParts {
     pub catalog: Catalog,
     pub host: Host,
     pub budgets: Budgets,
-    /// Each stream once.
+    /// Must not contain the same stream twice.
     pub streams: Vec<StreamOptions>,
-    /// Replicas of each partition, on as many brokers.
+    /// The number of replicas per partition, each on a different node.
     pub replication: usize,
-    /// Appends to partitions that are not on this node.
+    /// Forwards appends to remote partitions.
     pub forwarder: Arc<dyn AppendForwarder>,
     /// Runs the partitions' tasks.
     pub tasks: TaskTracker,
@@ -50,13 +50,13 @@ pub struct ReplicasParts {
 
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("place the partitions")]
+    #[error("failed to place the partitions")]
     Place(#[source] ChangeError),
     #[error(transparent)]
     Partition(#[from] fanfare_partition::OpenError),
 }
 
-/// Keeps the replicas of this node. One handle; the directory is the part to share.
+/// The owner of this node's replicas. Other components access them through the [`Directory`].
 pub struct Replicas {
     catalog: Catalog,
     directory: Directory,
@@ -65,12 +65,12 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    /// Places the replicas that the configured partitions lack, opens those of this node, and follows the catalog from then
-    /// on. Before the first placement it waits until there are brokers enough.
+    /// Places any missing replicas, opens the local ones, and starts following catalog changes. First waits until
+    /// enough nodes have registered to satisfy the replication factor.
     ///
     /// # Errors
-    /// If the catalog does not take a placement, or a partition does not open. A damaged partition opens as one that
-    /// answers with its damage.
+    /// Fails if the catalog rejects a placement or a partition cannot be opened. A damaged partition opens successfully
+    /// and reports the damage when it is used.
     pub async fn open(parts: ReplicasParts) -> Result<Self, OpenError> {
         let budgets = parts.budgets.with_append_limits(append_limits(parts.catalog.watch()));
         let parts = ReplicasParts { budgets, ..parts };
@@ -84,19 +84,19 @@ impl Replicas {
         let opened = try_join_all(here.into_iter().map(|placed| parts.open_replica(placed))).await?;
         let open = opened.into_iter().map(|replica| (replica.partition.id(), replica)).collect();
         let forwarder = parts.forwarder.clone();
-        let keeper = Keeper { parts, open, locations: watch::Sender::new(Arc::default()) };
-        keeper.publish(&view.cluster);
-        let directory = Directory::new(keeper.locations.subscribe(), forwarder);
+        let manager = ReplicaManager { parts, open, locations: watch::Sender::new(Arc::default()) };
+        manager.publish(&view.cluster);
+        let directory = Directory::new(manager.locations.subscribe(), forwarder);
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-        let catalog_here = keeper.parts.catalog.clone();
-        if keeper.parts.replication > 1 {
-            let disk = keeper.parts.disk();
+        let catalog_here = manager.parts.catalog.clone();
+        if manager.parts.replication > 1 {
+            let disk = manager.parts.disk();
             let taking = leaders::take_back(catalog_here.clone(), directory.clone(), disk);
             tasks.spawn(stop.clone().run_until_cancelled_owned(taking));
-            let drained = leaders::lead_nothing_when_drained(catalog_here.clone(), directory.clone());
+            let drained = leaders::shed_leadership_when_drained(catalog_here.clone(), directory.clone());
             tasks.spawn(stop.clone().run_until_cancelled_owned(drained));
         }
-        tasks.spawn(keeper.run(catalog, stop.clone()));
+        tasks.spawn(manager.run(catalog, stop.clone()));
         tasks.spawn(stop.clone().run_until_cancelled_owned(scrub::run(directory.clone())));
         tasks.close();
         Ok(Self { catalog: catalog_here, directory, tasks, stop })
@@ -107,21 +107,21 @@ impl Replicas {
         self.directory.clone()
     }
 
-    /// Gives the leadership of every partition to another node, where there is one; to a drained one only if no other
-    /// answers. Takes a few seconds at most.
+    /// Transfers the leadership of every partition to another node where possible. Uses a drained node only if no other
+    /// node responds. Takes at most a few seconds.
     pub async fn hand_over(&self) {
         let cluster = self.catalog.view().cluster.clone();
         join_all(self.directory.all_local().iter().map(|partition| hand_over(partition, &cluster))).await;
     }
 
-    /// Closes every partition. The directory keeps the closed partitions, which refuse appends.
+    /// Closes every partition. Closed partitions stay in the directory and reject appends.
     pub async fn shutdown(&self) {
         self.stop.cancel();
         self.tasks.wait().await;
     }
 }
 
-/// A replica that the catalog places on this node, and the options of its stream.
+/// A replica assigned to this node, with the options for its stream.
 struct PlacedHere {
     replica: PartitionReplica,
     options: PartitionOptions,
@@ -133,8 +133,8 @@ struct OpenReplica {
 }
 
 impl ReplicasParts {
-    /// The replicas on this node of the configured streams. A partition is opened when all its replicas are placed, so that
-    /// each founder begins its group with the same members.
+    /// Returns this node's replicas of the configured streams. Omits partitions that are not fully placed yet, so that
+    /// every replica bootstraps its Raft group with the same members.
     fn placed_here(&self, cluster: &ClusterView) -> Vec<PlacedHere> {
         let broker = self.catalog.broker();
         let partitions = cluster.replicas.chunk_by(|one, next| one.partition == next.partition);
@@ -151,7 +151,7 @@ impl ReplicasParts {
         placed.collect()
     }
 
-    /// Looks at the disk that all replicas share.
+    /// Returns a function that checks the condition of the disk shared by all replicas.
     fn disk(&self) -> impl Fn() -> DiskCondition + Send + use<> {
         let segments = self.streams.iter().map(|stream| stream.partition.segment_bytes);
         let reserve_bytes = disk_reserve_bytes(segments.max().unwrap_or_default());
@@ -167,7 +167,7 @@ impl ReplicasParts {
     }
 }
 
-/// The limits of accounts as the catalog has them.
+/// Returns per-account append limits that track the catalog.
 #[must_use]
 pub fn append_limits(views: watch::Receiver<Arc<View>>) -> AppendLimits {
     let limit = |max: u64| Some(max).filter(|max| *max != AccountLimits::UNLIMITED);
@@ -181,7 +181,7 @@ pub fn append_limits(views: watch::Receiver<Arc<View>>) -> AppendLimits {
     })
 }
 
-/// Gives the leadership away, to a drained node only if no other answers.
+/// Transfers leadership to another node. Uses a drained node only if no other node responds.
 async fn hand_over(partition: &Partition, cluster: &ClusterView) {
     let on_drained = |placed: &&PlacedReplica| {
         placed.partition == partition.id() && cluster.drained.contains(&placed.broker)
@@ -190,7 +190,7 @@ async fn hand_over(partition: &Partition, cluster: &ClusterView) {
     partition.hand_over(&avoided).await;
 }
 
-/// The placed replicas as members of their group. Replicas are placed on registered brokers only.
+/// Converts placed replicas to Raft group members. Replicas are only ever placed on registered nodes.
 fn members(cluster: &ClusterView, placed: &[PlacedReplica]) -> Vec<Member> {
     let member = |placed: &PlacedReplica| {
         let broker = cluster.brokers.get(&placed.broker)?;
@@ -227,19 +227,19 @@ impl PlacedHere {
 }
 
 /// The task that owns this node's replicas.
-struct Keeper {
+struct ReplicaManager {
     parts: ReplicasParts,
     open: BTreeMap<PartitionId, OpenReplica>,
     locations: watch::Sender<Arc<Locations>>,
 }
 
-impl Keeper {
+impl ReplicaManager {
     async fn run(mut self, mut catalog: watch::Receiver<Arc<View>>, stop: CancellationToken) {
         loop {
             let view = catalog.borrow_and_update().clone();
             self.follow(&view.cluster).await;
-            let is_whole = self.replace_damaged().await;
-            let is_settled = self.change_members(&view.cluster).await && is_whole;
+            let is_intact = self.replace_damaged().await;
+            let is_settled = self.change_members(&view.cluster).await && is_intact;
             let pause = if is_settled { DAMAGE_INTERVAL } else { MEMBERS_INTERVAL };
             tokio::select! {
                 biased;
@@ -257,7 +257,7 @@ impl Keeper {
         }
     }
 
-    /// Opens and closes the difference between the open replicas and those placed here.
+    /// Opens newly assigned replicas and closes those that are no longer assigned to this node.
     async fn follow(&mut self, cluster: &ClusterView) {
         let mut here = self.parts.placed_here(cluster);
         let closed: Vec<_> =
@@ -266,10 +266,10 @@ impl Keeper {
         if closed.is_empty() && here.is_empty() {
             return;
         }
-        // Users stop finding a partition before it is closed.
+        // Remove partitions from the directory before closing them.
         self.publish(cluster);
         for (partition, replica) in closed {
-            tracing::info!(%partition, id = %replica.id, "the catalog does not place this replica here any more; it closes");
+            tracing::info!(%partition, id = %replica.id, "replica is no longer assigned to this node, closing it");
             hand_over(&replica.partition, cluster).await;
             replica.partition.shutdown().await;
         }
@@ -281,37 +281,37 @@ impl Keeper {
                 }
                 Err(error) => {
                     let error = &error as &dyn std::error::Error;
-                    tracing::error!(%partition, error, "failed to open a replica; the next start tries again");
+                    tracing::error!(%partition, error, "failed to open a replica, restart the node to retry");
                 }
             }
         }
         self.publish(cluster);
     }
 
-    /// Asks for another replica in the place of each whose files are damaged. True if there is none.
+    /// Requests a replacement for each damaged replica. Returns `true` if no replica is damaged.
     async fn replace_damaged(&self) -> bool {
-        let mut is_whole = true;
+        let mut is_intact = true;
         for (partition, open) in &self.open {
             if open.partition.needs_replacement().await {
-                is_whole = false;
+                is_intact = false;
                 let id = open.id;
                 match self.parts.catalog.replace_replica(*partition, id).await {
                     Ok(()) => {
-                        tracing::warn!(%partition, %id, "a replica is damaged; another takes its place and is filled from the other nodes");
+                        tracing::warn!(%partition, %id, "replica is damaged, rebuilding it from the other nodes");
                     }
                     Err(error) => {
-                        tracing::warn!(%partition, %id, %error, "failed to replace a damaged replica; trying again");
+                        tracing::warn!(%partition, %id, %error, "failed to replace a damaged replica, retrying");
                     }
                 }
             }
         }
-        is_whole
+        is_intact
     }
 
-    /// Takes the next step on the way to the members that the catalog places, in each partition that this node leads. True
-    /// if nothing is left to do.
+    /// Moves each partition that this node leads one step toward the membership in the catalog. Returns `true` if no
+    /// changes remain.
     async fn change_members(&self, cluster: &ClusterView) -> bool {
-        // The groups have their members from their founding until a replica takes another's place.
+        // Groups keep their initial members until a replica is replaced.
         if cluster.replicas.iter().all(|placed| !placed.joins) {
             return true;
         }
@@ -330,7 +330,7 @@ impl Keeper {
         let elsewhere = cluster.replicas.iter().filter(|placed| placed.broker != broker);
         let mut locations = Locations::new();
         for placed in elsewhere {
-            // Replicas are placed on registered brokers only. One that is not registered has no address to ask at.
+            // Replicas are only placed on registered nodes, and an unregistered node would have no address anyway.
             let Some(leader) = cluster.brokers.get(&placed.broker) else { continue };
             let address = leader.address.clone();
             locations.insert(placed.partition, Location::Remote { leader: leader.id, address });

@@ -1,15 +1,15 @@
-//! The nodes that may speak to this one, as the catalog knows them.
+//! Tracks replaced nodes and their pending replacements, as recorded in the catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use fanfare_catalog::{Broker, ClusterView};
 
-/// Places and refusals of the peer port.
+/// The catalog state that the peer port uses to admit and reject nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Roster {
-    /// Numbers of the nodes that are expected in another's place, by the address that each is to listen at.
+    /// The ids of replacement nodes that have not joined yet, keyed by peer address.
     expected: BTreeMap<String, u64>,
-    /// Nodes whose place another has taken.
+    /// The ids of nodes that have been replaced.
     replaced: BTreeSet<u64>,
 }
 
@@ -21,8 +21,8 @@ impl Roster {
         Self { expected: expected.map(place).collect(), replaced }
     }
 
-    /// The number that an empty node at `address` gets.
-    pub(crate) fn place_at(&self, address: &str) -> Option<u64> {
+    /// Returns the id assigned to an empty node at `address`.
+    pub(crate) fn assigned_id(&self, address: &str) -> Option<u64> {
         self.expected.get(address).copied()
     }
 

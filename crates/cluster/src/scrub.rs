@@ -1,4 +1,4 @@
-//! The search for damage in the logs of this node, in the background.
+//! Background scrubbing, which checks this node's logs for corruption.
 
 use std::time::Duration;
 
@@ -6,12 +6,12 @@ use tokio::time::sleep;
 
 use crate::Directory;
 
-/// Pause before each pass over all partitions.
+/// The delay before each pass over all partitions.
 const INTERVAL: Duration = Duration::from_secs(3_600);
-/// Little beside what a disk can do, and 29 GB an hour.
+/// About 28 GiB per hour, a small fraction of typical disk throughput.
 const BYTES_PER_SECOND: u32 = 8 << 20;
 
-/// Reads all partitions of this node, one after another, again and again.
+/// Scrubs all local partitions sequentially, in an endless loop.
 pub(crate) async fn run(directory: Directory) {
     loop {
         sleep(INTERVAL).await;

@@ -9,7 +9,7 @@ use super::*;
 const HERE: PartitionId = PartitionId { stream: Stream::DeadLetters, index: 0 };
 const GONE: PartitionId = PartitionId { stream: Stream::DeadLetters, index: 1 };
 
-/// A leader elsewhere that commits everything, and remembers it.
+/// A fake remote leader that commits and records every append.
 #[derive(Default)]
 struct Leader {
     appended: Mutex<Vec<RemoteAppend>>,
@@ -54,7 +54,7 @@ async fn appends_to_a_remote_partition_go_to_its_leader() {
     assert_eq!(
         leader.appended.lock().unwrap().len(),
         1,
-        "nobody is asked for a partition that does not exist"
+        "appends to an unknown partition must not be forwarded"
     );
 
     locations.send_replace(Arc::default());
@@ -62,11 +62,11 @@ async fn appends_to_a_remote_partition_go_to_its_leader() {
 }
 
 #[tokio::test]
-async fn without_peers_an_append_to_a_remote_partition_is_refused_and_may_be_repeated() {
+async fn remote_append_without_a_forwarder_fails_with_a_retryable_error() {
     let directory = Directory::new(watch::Sender::new(remote()).subscribe(), Arc::new(NoForwarder));
-    let refused = directory.append(HERE, batch()).await.unwrap_err();
-    assert!(matches!(refused, AppendError::NotLeader { partition: HERE, .. }), "{refused}");
-    assert!(refused.is_retryable());
+    let rejected = directory.append(HERE, batch()).await.unwrap_err();
+    assert!(matches!(rejected, AppendError::NotLeader { partition: HERE, .. }), "{rejected}");
+    assert!(rejected.is_retryable());
     assert_eq!(
         directory.local(HERE).map(drop),
         Err(RouteError::NotLocal { partition: HERE, leader: BrokerId(2) })

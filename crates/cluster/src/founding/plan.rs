@@ -1,47 +1,47 @@
-//! The next step of one founder. Pure.
+//! Chooses the next bootstrap step for an initial member. Performs no I/O.
 
-use super::FoundingError;
+use super::BootstrapError;
 use crate::founders::FounderStanding;
 
-/// The answer of another founder, or the reason why there is none.
+/// The state that another initial member reported, or the reason why the request failed.
 #[derive(Clone, Debug)]
-pub(super) struct Answer {
+pub(super) struct PeerState {
     pub(super) number: u64,
     pub(super) standing: Result<FounderStanding, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum FoundingStep {
+pub(super) enum BootstrapStep {
     Wait {
         why: String,
     },
-    /// Become a member of a cluster that nobody has heard of yet.
-    Draw,
-    /// Become a member of this cluster.
+    /// Generate a new cluster id and join that cluster.
+    CreateCluster,
+    /// Join the given cluster.
     Join {
         cluster: [u8; 16],
     },
-    /// All founders are members.
-    Found,
-    /// The cluster stands without this node, which may have voted in it before its data was lost: an operator decides.
-    TakePlace,
+    /// Finish bootstrapping, because all initial members have joined.
+    Finish,
+    /// Wait for an operator. The cluster already exists, and this node may have voted before it lost its data.
+    AwaitReplacement,
 }
 
-/// The step of founder `number` after the answers of all others.
+/// Returns the next step for node `number`, given the states of all other initial members.
 ///
 /// # Errors
-/// If an operator has to decide.
+/// Fails if the members belong to different clusters.
 pub(super) fn next(
     own: FounderStanding,
     number: Option<u64>,
-    others: &[Answer],
-) -> Result<FoundingStep, FoundingError> {
+    others: &[PeerState],
+) -> Result<BootstrapStep, BootstrapError> {
     let own_cluster = match own {
         FounderStanding::Empty => None,
         FounderStanding::Member(own) | FounderStanding::Founded(own) => Some(own.cluster),
     };
     let (mut known, mut unreached, mut empty) = (own_cluster, None, None);
-    for Answer { number, standing } in others {
+    for PeerState { number, standing } in others {
         let theirs = match standing {
             Err(why) => {
                 unreached.get_or_insert(why);
@@ -51,33 +51,35 @@ pub(super) fn next(
                 empty.get_or_insert(*number);
                 continue;
             }
-            Ok(FounderStanding::Founded(_)) if own_cluster.is_none() => return Ok(FoundingStep::TakePlace),
+            Ok(FounderStanding::Founded(_)) if own_cluster.is_none() => {
+                return Ok(BootstrapStep::AwaitReplacement);
+            }
             Ok(FounderStanding::Member(theirs) | FounderStanding::Founded(theirs)) => theirs.cluster,
         };
         if *known.get_or_insert(theirs) != theirs {
-            return Err(FoundingError(format!(
-                "node {number} belongs to another cluster: one of the first nodes has a data directory of an earlier one; \
-                 remove that directory if nothing in it is needed"
+            return Err(BootstrapError(format!(
+                "node {number} belongs to another cluster: an initial member has a data directory from an earlier \
+                 cluster; remove that directory if you no longer need its data"
             )));
         }
     }
-    let is_founded = |answer: &Answer| matches!(answer.standing, Ok(FounderStanding::Founded(_)));
+    let is_founded = |response: &PeerState| matches!(response.standing, Ok(FounderStanding::Founded(_)));
     match own {
-        // A founded node has seen this one as a member.
-        FounderStanding::Member(_) if others.iter().any(is_founded) => Ok(FoundingStep::Found),
-        FounderStanding::Founded(_) => Ok(FoundingStep::Found),
+        // A peer only finishes bootstrapping after it has seen all members join, including this one.
+        FounderStanding::Member(_) if others.iter().any(is_founded) => Ok(BootstrapStep::Finish),
+        FounderStanding::Founded(_) => Ok(BootstrapStep::Finish),
         FounderStanding::Empty | FounderStanding::Member(_) if unreached.is_some() => {
             let why = unreached.cloned().unwrap_or_default();
-            Ok(FoundingStep::Wait { why: format!("waiting for all first nodes: {why}") })
+            Ok(BootstrapStep::Wait { why: format!("waiting for all initial members: {why}") })
         }
         FounderStanding::Member(_) => match empty {
-            Some(empty) => Ok(FoundingStep::Wait { why: format!("waiting for node {empty} to join") }),
-            None => Ok(FoundingStep::Found),
+            Some(empty) => Ok(BootstrapStep::Wait { why: format!("waiting for node {empty} to join") }),
+            None => Ok(BootstrapStep::Finish),
         },
         FounderStanding::Empty => match known {
-            Some(cluster) => Ok(FoundingStep::Join { cluster }),
-            None if number == Some(1) => Ok(FoundingStep::Draw),
-            None => Ok(FoundingStep::Wait { why: "waiting for node 1 to begin".to_owned() }),
+            Some(cluster) => Ok(BootstrapStep::Join { cluster }),
+            None if number == Some(1) => Ok(BootstrapStep::CreateCluster),
+            None => Ok(BootstrapStep::Wait { why: "waiting for node 1 to create the cluster".to_owned() }),
         },
     }
 }

@@ -1,4 +1,4 @@
-//! The founding as a game of three: every order of their steps, with restarts and losses in between.
+//! Tests bootstrap under every interleaving of three nodes, including restarts and data loss.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::{net::TcpListener, sync::watch, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    plan::{Answer, FoundingStep, next},
+    plan::{BootstrapStep, PeerState, next},
     *,
 };
 
@@ -19,23 +19,23 @@ fn identity(cluster: u8, node: u64) -> Identity {
     Identity { cluster: [cluster; 16], node, incarnation: [0; 16] }
 }
 
-/// Standings of the founders, and how many clusters were drawn.
+/// The state of each initial member and the number of cluster ids generated so far.
 #[derive(Clone)]
-struct Game {
+struct Model {
     standings: [FounderStanding; 3],
-    drawn: u8,
+    clusters_created: u8,
 }
 
-impl Game {
-    fn answers(&self, own: usize, reached: [bool; 3]) -> Vec<Answer> {
+impl Model {
+    fn responses(&self, own: usize, reached: [bool; 3]) -> Vec<PeerState> {
         let others = (0..3).filter(|other| *other != own);
         others
-            .map(|other| Answer {
+            .map(|other| PeerState {
                 number: other as u64 + 1,
                 standing: if reached[other] {
                     Ok(self.standings[other])
                 } else {
-                    Err("no answer".to_owned())
+                    Err("no response".to_owned())
                 },
             })
             .collect()
@@ -43,23 +43,23 @@ impl Game {
 
     fn step(&mut self, own: usize, reached: [bool; 3]) {
         let number = own as u64 + 1;
-        let step =
-            next(self.standings[own], Some(number), &self.answers(own, reached)).expect("nothing is wrong");
+        let step = next(self.standings[own], Some(number), &self.responses(own, reached))
+            .expect("all members belong to one cluster");
         match (&step, self.standings[own]) {
-            (FoundingStep::Wait { .. }, _) => {}
-            (FoundingStep::Draw, _) => {
-                self.drawn += 1;
-                self.standings[own] = FounderStanding::Member(identity(self.drawn, number));
+            (BootstrapStep::Wait { .. }, _) => {}
+            (BootstrapStep::CreateCluster, _) => {
+                self.clusters_created += 1;
+                self.standings[own] = FounderStanding::Member(identity(self.clusters_created, number));
             }
-            (FoundingStep::Join { cluster }, _) => {
+            (BootstrapStep::Join { cluster }, _) => {
                 let joined = Identity { cluster: *cluster, ..identity(0, number) };
                 self.standings[own] = FounderStanding::Member(joined);
             }
-            (FoundingStep::Found, FounderStanding::Member(own_identity)) => {
+            (BootstrapStep::Finish, FounderStanding::Member(own_identity)) => {
                 self.standings[own] = FounderStanding::Founded(own_identity);
             }
-            (FoundingStep::Found, FounderStanding::Founded(_)) => {}
-            (FoundingStep::Found, FounderStanding::Empty) | (FoundingStep::TakePlace, _) => {
+            (BootstrapStep::Finish, FounderStanding::Founded(_)) => {}
+            (BootstrapStep::Finish, FounderStanding::Empty) | (BootstrapStep::AwaitReplacement, _) => {
                 panic!("{step:?} of a node that is {:?}", self.standings[own]);
             }
         }
@@ -71,45 +71,45 @@ impl Game {
 }
 
 #[test]
-fn three_founders_agree_on_one_cluster_whatever_happens_before() {
+fn initial_members_agree_on_one_cluster_in_every_interleaving() {
     for mut dice in 0..3_u64.pow(7) {
-        let mut game = Game { standings: [FounderStanding::Empty; 3], drawn: 0 };
+        let mut model = Model { standings: [FounderStanding::Empty; 3], clusters_created: 0 };
         for round in 0..7 {
             let own = usize::try_from(dice % 3).unwrap();
             dice /= 3;
-            // Each game has one loss of a directory and one node that is not reached for a while.
-            if round == 3 && !game.is_founded() {
-                game.standings[own] = FounderStanding::Empty;
+            // Each run includes one lost data directory and one temporarily unreachable node.
+            if round == 3 && !model.is_founded() {
+                model.standings[own] = FounderStanding::Empty;
             }
             let mut reached = [true; 3];
             reached[own] = round != 1;
-            game.step((own + 1) % 3, reached);
+            model.step((own + 1) % 3, reached);
         }
         for own in [0, 1, 2, 0, 1, 2, 0, 1, 2] {
-            if !matches!(game.standings[own], FounderStanding::Founded(_)) {
-                game.step(own, [true; 3]);
+            if !matches!(model.standings[own], FounderStanding::Founded(_)) {
+                model.step(own, [true; 3]);
             }
         }
-        let clusters = game.standings.map(|standing| match standing {
+        let clusters = model.standings.map(|standing| match standing {
             FounderStanding::Founded(identity) => identity.cluster,
-            other => panic!("not founded: {other:?}"),
+            other => panic!("not bootstrapped: {other:?}"),
         });
         assert!(clusters.iter().all(|cluster| *cluster == clusters[0]), "{clusters:?}");
     }
 }
 
 #[test]
-fn who_lost_its_data_needs_another_place_and_who_has_that_of_another_cluster_is_refused() {
-    let answers = |standings: [FounderStanding; 2]| {
-        let answer = |(number, standing)| Answer { number, standing: Ok(standing) };
-        (2..).zip(standings).map(answer).collect::<Vec<_>>()
+fn empty_node_awaits_replacement_and_foreign_node_is_rejected() {
+    let responses = |standings: [FounderStanding; 2]| {
+        let response = |(number, standing)| PeerState { number, standing: Ok(standing) };
+        (2..).zip(standings).map(response).collect::<Vec<_>>()
     };
     let (two, three) = (FounderStanding::Founded(identity(1, 2)), FounderStanding::Founded(identity(1, 3)));
-    let lost = next(FounderStanding::Empty, Some(1), &answers([two, three]));
-    assert_eq!(lost, Ok(FoundingStep::TakePlace), "it may have voted: it does not come back as itself");
+    let lost = next(FounderStanding::Empty, Some(1), &responses([two, three]));
+    assert_eq!(lost, Ok(BootstrapStep::AwaitReplacement), "a node that may have voted must not reuse its id");
     let other = FounderStanding::Member(identity(2, 3));
     for own in [FounderStanding::Empty, FounderStanding::Member(identity(1, 1))] {
-        let mixed = next(own, Some(1), &answers([FounderStanding::Member(identity(1, 2)), other]))
+        let mixed = next(own, Some(1), &responses([FounderStanding::Member(identity(1, 2)), other]))
             .unwrap_err()
             .to_string();
         assert!(mixed.contains("node 3 belongs to another cluster"), "{mixed}");
@@ -117,7 +117,7 @@ fn who_lost_its_data_needs_another_place_and_who_has_that_of_another_cluster_is_
 }
 
 #[tokio::test]
-async fn three_nodes_found_a_cluster_over_sockets_and_another_list_is_refused() {
+async fn three_nodes_bootstrap_over_tcp_and_admit_a_replacement() {
     let mut listeners = Vec::new();
     for _ in 0..3 {
         listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
@@ -146,14 +146,14 @@ async fn three_nodes_found_a_cluster_over_sockets_and_another_list_is_refused() 
             own
         });
     }
-    let founded = timeout(DEADLINE, join_all(nodes)).await.expect("they are founded in time");
+    let founded = timeout(DEADLINE, join_all(nodes)).await.expect("bootstrap timed out");
     assert!(founded.iter().all(|own| own.cluster == founded[0].cluster), "{founded:?}");
     let mut numbers: Vec<_> = founded.iter().map(|own| own.node).collect();
     numbers.sort_unstable();
     assert_eq!(numbers, [1, 2, 3]);
 
-    // The first node's directory was lost, and an operator has told the second one to expect another in its place.
-    // Both others have taken the places of lost founders themselves.
+    // The first node has lost its data, and an operator has registered a replacement through the second node. The
+    // second and third nodes are themselves replacements for lost initial members.
     for (transport, node) in transports[1..].iter().zip([15, 16]) {
         transport.stand_as(FounderStanding::Founded(Identity { node, ..founded[0] }));
     }
@@ -169,11 +169,11 @@ async fn three_nodes_found_a_cluster_over_sockets_and_another_list_is_refused() 
     let views = watch::Sender::new(Arc::new(view));
     let place = asks.place();
     tokio::pin!(place);
-    assert!(timeout(4 * ROUND, &mut place).await.is_err(), "nobody has given it a place");
+    assert!(timeout(4 * ROUND, &mut place).await.is_err(), "no replacement is registered yet");
     tasks.spawn(transports[1].clone().follow_catalog(views.subscribe(), stop.clone()));
-    let place = timeout(DEADLINE, place).await.expect("answered in time").unwrap();
+    let place = timeout(DEADLINE, place).await.expect("request timed out").unwrap();
     assert_eq!(place, ClusterMember { cluster: founded[0].cluster, node: 17 });
     stop.cancel();
     tasks.close();
-    timeout(DEADLINE, tasks.wait()).await.expect("all tasks end");
+    timeout(DEADLINE, tasks.wait()).await.expect("shutdown timed out");
 }

@@ -1,4 +1,4 @@
-//! A connection that a peer has dialled: its messages go to the inbox, and the answers back over the connection.
+//! Inbound peer connections. Requests go to the inbox, and responses return on the same connection.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -19,22 +19,22 @@ use super::{
     socket::{self, PeerSocket, SocketHalves},
 };
 
-/// Longest time between a connection and the end of its handshake.
+/// How long a new connection has to complete its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Answers that wait to be written. They are small, and there are as many as the peer has requests under way.
-const ANSWERS_MAX: usize = 4096;
+/// The capacity of the response queue. Responses are small, and there is at most one per in-flight request.
+const RESPONSES_MAX: usize = 4096;
 
-/// The way back to the peer.
-struct AnswerQueue {
-    answers: mpsc::Sender<Message>,
-    /// Ends with the connection.
+/// The queue of responses to the peer.
+struct ResponseQueue {
+    responses: mpsc::Sender<Message>,
+    /// Closed when the connection ends.
     breaks: watch::Sender<u64>,
 }
 
-impl PeerConnection for AnswerQueue {
+impl PeerConnection for ResponseQueue {
     fn send(&self, _class: TrafficClass, message: Message) -> BoxFuture<'static, Result<(), PeerError>> {
-        let answers = self.answers.clone();
-        Box::pin(async move { answers.send(message).await.map_err(|_| PeerError::Broken) })
+        let responses = self.responses.clone();
+        Box::pin(async move { responses.send(message).await.map_err(|_| PeerError::Broken) })
     }
 
     fn breaks(&self) -> watch::Receiver<u64> {
@@ -42,7 +42,7 @@ impl PeerConnection for AnswerQueue {
     }
 }
 
-/// Serves the connection to its end.
+/// Serves the connection until it closes.
 pub(super) async fn run(socket: TcpStream, address: SocketAddr, transport: &TcpTransport) {
     let handshake = async {
         let mut socket = socket::accept(socket, transport.tls.as_ref()).await?;
@@ -53,31 +53,31 @@ pub(super) async fn run(socket: TcpStream, address: SocketAddr, transport: &TcpT
         Ok(Ok((socket, ConnectionPurpose::Peer { node, class }))) => (socket, node, class),
         Ok(Ok((_, ConnectionPurpose::Inquiry))) => return,
         Ok(Err(HandshakeError::Io(error))) if error.kind() == io::ErrorKind::PermissionDenied => {
-            tracing::warn!(%address, %error, "refused a connection to the peer port");
+            tracing::warn!(%address, %error, "rejected a connection to the peer port");
             return;
         }
         Ok(Err(HandshakeError::Refused(reason))) => {
-            tracing::warn!(%address, reason, "refused a peer");
+            tracing::warn!(%address, reason, "rejected a peer");
             return;
         }
         Ok(Err(error)) => {
-            tracing::debug!(%address, %error, "closed a connection to the peer port that is none of a peer");
+            tracing::debug!(%address, %error, "peer handshake failed, closing the connection");
             return;
         }
         Err(_) => {
-            tracing::debug!(%address, "closed a connection to the peer port that said nothing");
+            tracing::debug!(%address, "peer handshake timed out, closing the connection");
             return;
         }
     };
     let ended = carry(socket, class, transport).await;
     let reason = ended.err().map_or_else(|| "the peer closed it".to_owned(), |error| error.to_string());
-    tracing::debug!(node, %address, ?class, reason, "a peer's connection ended");
+    tracing::debug!(node, %address, ?class, reason, "inbound peer connection closed");
 }
 
 async fn carry(socket: PeerSocket, class: TrafficClass, transport: &TcpTransport) -> io::Result<()> {
-    let (answers, waiting) = mpsc::channel(ANSWERS_MAX);
+    let (responses, waiting) = mpsc::channel(RESPONSES_MAX);
     let connection: Arc<dyn PeerConnection> =
-        Arc::new(AnswerQueue { answers, breaks: watch::Sender::default() });
+        Arc::new(ResponseQueue { responses, breaks: watch::Sender::default() });
     let SocketHalves { from, to } = socket::halves(socket);
     let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
     let take = async {
@@ -89,19 +89,19 @@ async fn carry(socket: PeerSocket, class: TrafficClass, transport: &TcpTransport
     };
     tokio::select! {
         ended = take => ended,
-        ended = write_answers(BufWriter::with_capacity(BUFFER_BYTES, to), waiting) => ended,
+        ended = write_responses(BufWriter::with_capacity(BUFFER_BYTES, to), waiting) => ended,
     }
 }
 
-/// Answers that come while others are written leave with them.
-async fn write_answers(
+/// Writes queued responses, flushing whenever the queue is empty.
+async fn write_responses(
     mut to: impl AsyncWrite + Unpin,
     mut waiting: mpsc::Receiver<Message>,
 ) -> io::Result<()> {
     while let Some(first) = waiting.recv().await {
         let mut next = Some(first);
-        while let Some(answer) = next {
-            frame::write(&mut to, &answer).await?;
+        while let Some(response) = next {
+            frame::write(&mut to, &response).await?;
             next = waiting.try_recv().ok();
         }
         to.flush().await?;

@@ -1,5 +1,5 @@
-//! The connection to one peer: dialled by this node, and again after each break, for as long as somebody speaks to it
-//! and no other node has taken its place.
+//! Outbound peer connections. This node reconnects after every failure until the connection is no longer used or the
+//! peer is replaced.
 
 use std::{
     collections::BTreeMap,
@@ -27,18 +27,18 @@ use super::{
     socket::{self, PeerSocket, SocketHalves},
 };
 
-/// Messages of one class that wait to be written.
+/// The capacity of the send queue for each traffic class.
 const QUEUE_MESSAGES_MAX: usize = 1024;
 const QUEUE_BYTES_MAX: u32 = 16 << 20;
-/// Buffer of a socket on our side: small messages leave and arrive together.
+/// The size of the user-space socket buffers, which batch small messages.
 pub(super) const BUFFER_BYTES: usize = 64 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_millis(800);
-/// A clock may be set while connections stand.
+/// How often to compare clocks with the peer. A clock can be adjusted while a connection stays open.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A peer that this node speaks to.
+/// A handle to the outbound connections to one peer.
 pub(super) struct DialledPeer {
     link: Arc<DialledLink>,
     queues: BTreeMap<TrafficClass, Queue>,
@@ -47,7 +47,7 @@ pub(super) struct DialledPeer {
 
 struct DialledLink {
     breaks: watch::Sender<u64>,
-    /// The reason why there is no connection now.
+    /// The reason why the peer is currently unreachable, if it is.
     unreachable: Mutex<Option<String>>,
 }
 
@@ -58,15 +58,16 @@ struct Queue {
 
 struct WaitingMessage {
     message: Message,
-    /// Count of breaks when it was sent. Its sender has given it up after the next one.
+    /// The disconnect count when the message was queued. If the count has changed since, the sender has abandoned the
+    /// message.
     breaks: u64,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-/// The waiting end of a queue. One connection after the other takes from it.
+/// The receiving end of a send queue, shared by successive connections.
 type Waiting = Arc<AsyncMutex<mpsc::Receiver<WaitingMessage>>>;
 
-/// Keeps the connection. Holds nothing that keeps the peer's handle alive.
+/// The task that maintains the connections. It holds no strong reference to the [`DialledPeer`].
 struct Dialler {
     transport: TcpTransport,
     node: u64,
@@ -109,8 +110,8 @@ impl PeerConnection for DialledPeer {
         let Queue { messages, bytes } = &self.queues[&class];
         let (messages, bytes, breaks) = (messages.clone(), bytes.clone(), *self.link.breaks.borrow());
         Box::pin(async move {
-            let room = room_of(&bytes, &message.body).await;
-            let queued = WaitingMessage { message, breaks, _room: room };
+            let permit = reserve_capacity(&bytes, &message.body).await;
+            let queued = WaitingMessage { message, breaks, _permit: permit };
             messages.send(queued).await.map_err(|_| PeerError::Broken)
         })
     }
@@ -120,8 +121,8 @@ impl PeerConnection for DialledPeer {
     }
 }
 
-/// Waits for room for a body; a larger one than the whole queue takes all of it.
-async fn room_of(bytes: &Arc<Semaphore>, body: &Payload) -> OwnedSemaphorePermit {
+/// Waits for queue capacity for `body`. A body larger than the queue reserves the whole queue.
+async fn reserve_capacity(bytes: &Arc<Semaphore>, body: &Payload) -> OwnedSemaphorePermit {
     let wanted = u32::try_from(body.len()).unwrap_or(u32::MAX).min(QUEUE_BYTES_MAX);
     bytes.clone().acquire_many_owned(wanted).await.expect("never closed")
 }
@@ -129,7 +130,8 @@ async fn room_of(bytes: &Arc<Semaphore>, body: &Payload) -> OwnedSemaphorePermit
 impl Dialler {
     async fn run(self) {
         let mut retry = RETRY_MIN;
-        // A group may hold on to its former leader for as long as it speaks to no other replica.
+        // A group can keep the handle to its former leader until it contacts another replica, so check for replacement
+        // here.
         while !self.transport.is_replaced(self.node) {
             match self.connect().await {
                 Ok(sockets) => {
@@ -141,22 +143,23 @@ impl Dialler {
                         ended = self.carry(sockets) => ended,
                         never = self.compare_clocks() => match never {},
                     };
-                    self.lose(&format!("the connection ended: {ended}"));
+                    self.mark_unreachable(&format!("the connection ended: {ended}"));
                 }
-                Err(error) => self.lose(&error.to_string()),
+                Err(error) => self.mark_unreachable(&error.to_string()),
             }
             sleep(retry).await;
             retry = (2 * retry).min(RETRY_MAX);
         }
-        self.link.unreachable.lock().replace("another node has taken its place".to_owned());
+        self.link.unreachable.lock().replace("the node has been replaced".to_owned());
         self.link.breaks.send_modify(|breaks| *breaks += 1);
     }
 
-    /// Tells the peer the time, and hears that of the peer, once in a while.
+    /// Periodically exchanges the current time with the peer.
     async fn compare_clocks(&self) -> Infallible {
         loop {
             sleep(CLOCK_INTERVAL).await;
-            // Introductions do that. One that fails is repeated, and the standing connections know themselves when they break.
+            // The handshake carries the time. Errors are ignored: the next interval retries, and the open connections
+            // detect their own failures.
             let introduced = async {
                 let mut socket = socket::connect(&self.address, self.transport.tls.as_ref()).await?;
                 self.transport.handshake.dial(&mut socket, self.node, TrafficClass::Control).await
@@ -165,18 +168,18 @@ impl Dialler {
         }
     }
 
-    /// One socket for each class, all or none.
+    /// Opens one socket per traffic class. Fails if any of them fails.
     async fn connect(&self) -> Result<Vec<(TrafficClass, PeerSocket)>, HandshakeError> {
         let dialled = TrafficClass::ALL.map(|class| async move {
             let mut socket = socket::connect(&self.address, self.transport.tls.as_ref()).await?;
             self.transport.handshake.dial(&mut socket, self.node, class).await?;
             Ok((class, socket))
         });
-        let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
+        let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response");
         timeout(CONNECT_TIMEOUT, try_join_all(dialled)).await.map_err(|_| timed_out())?
     }
 
-    /// Carries messages until one of the sockets fails.
+    /// Sends and receives messages until one of the sockets fails.
     async fn carry(&self, sockets: Vec<(TrafficClass, PeerSocket)>) -> io::Error {
         let mut tasks = JoinSet::new();
         for (class, socket) in sockets {
@@ -186,7 +189,7 @@ impl Dialler {
                 let SocketHalves { from, to } = socket::halves(socket);
                 tokio::select! {
                     ended = write_queued(BufWriter::with_capacity(BUFFER_BYTES, to), &waiting, &link) => ended,
-                    ended = take_answers(BufReader::with_capacity(BUFFER_BYTES, from), class, &peer, &inbox) => ended,
+                    ended = read_responses(BufReader::with_capacity(BUFFER_BYTES, from), class, &peer, &inbox) => ended,
                 }
             });
         }
@@ -199,15 +202,15 @@ impl Dialler {
         }
     }
 
-    /// The first reason is logged, and each that differs from the one before.
-    fn lose(&self, reason: &str) {
+    /// Marks the peer as unreachable. Logs the reason unless it is the same as last time.
+    fn mark_unreachable(&self, reason: &str) {
         let before = self.link.unreachable.lock().replace(reason.to_owned());
         self.link.breaks.send_modify(|breaks| *breaks += 1);
         if before.as_deref() != Some(reason) {
             let (node, address) = (self.node, &self.address);
-            tracing::warn!(node, address, reason, "a peer is unreachable; connecting again until it answers");
+            tracing::warn!(node, address, reason, "peer is unreachable, reconnecting");
         }
-        // Messages that waited are given up by their senders, and hold room.
+        // Release the capacity held by queued messages, which their senders have now abandoned.
         for waiting in self.queues.values() {
             if let Ok(mut waiting) = waiting.try_lock() {
                 while waiting.try_recv().is_ok() {}
@@ -216,7 +219,7 @@ impl Dialler {
     }
 }
 
-/// Messages that come while others are written leave with them.
+/// Writes queued messages, flushing whenever the queue is empty.
 async fn write_queued(
     mut to: impl AsyncWrite + Unpin,
     waiting: &Waiting,
@@ -236,7 +239,7 @@ async fn write_queued(
     Ok(())
 }
 
-async fn take_answers(
+async fn read_responses(
     mut from: impl AsyncRead + Unpin,
     class: TrafficClass,
     peer: &Weak<DialledPeer>,

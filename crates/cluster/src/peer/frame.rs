@@ -1,4 +1,4 @@
-//! A message on the wire: the length of the rest, the head, the body.
+//! Message framing. A frame consists of a length prefix, a header and a body. The length excludes the prefix itself.
 
 use std::io;
 
@@ -8,21 +8,22 @@ use fanfare_model::{PartitionId, ReplicaId, Stream};
 use fanfare_raft::{GroupId, Message, MessageKind};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Group, sender, addressee, kind, correlation.
+/// The header contains the group, sender, recipient, message kind and correlation id.
 const HEAD_BYTES: usize = 3 + 8 + 8 + 1 + 8;
-/// Far above what `raft` sends: appends have 2 MiB, or one entry that is larger, and a chunk of a snapshot has 1 MiB.
+/// Well above anything that `raft` sends: an append holds up to 2 MiB or a single larger entry, and a snapshot chunk
+/// holds 1 MiB.
 const BODY_BYTES_MAX: usize = 32 << 20;
 
-/// In the place of a stream's number.
+/// The stream number that identifies the catalog group.
 const CATALOG: u8 = 0;
 
 const REQUEST: u8 = 0;
-const ANSWER: u8 = 1;
-const REFUSAL: u8 = 2;
+const RESPONSE: u8 = 1;
+const REJECTION: u8 = 2;
 
-/// Writes the message. The parts of its body are not copied together.
+/// Writes a message without concatenating the parts of its body.
 pub(super) async fn write(to: &mut (impl AsyncWrite + Unpin), message: &Message) -> io::Result<()> {
-    let Message { group, from, to: addressee, kind, correlation, body } = message;
+    let Message { group, from, to: recipient, kind, correlation, body } = message;
     let length = u32::try_from(HEAD_BYTES + body.len()).map_err(|_| malformed("message is too long"))?;
     let (stream, index) = match *group {
         GroupId::Catalog => (CATALOG, 0),
@@ -30,11 +31,11 @@ pub(super) async fn write(to: &mut (impl AsyncWrite + Unpin), message: &Message)
     };
     let kind = match kind {
         MessageKind::Request => REQUEST,
-        MessageKind::Answer => ANSWER,
-        MessageKind::Refusal => REFUSAL,
+        MessageKind::Answer => RESPONSE,
+        MessageKind::Refusal => REJECTION,
     };
     let mut head = Writer::with_capacity(4 + HEAD_BYTES);
-    head.u32(length).u8(stream).u16(index).u64(from.0).u64(addressee.0).u8(kind).u64(*correlation);
+    head.u32(length).u8(stream).u16(index).u64(from.0).u64(recipient.0).u8(kind).u64(*correlation);
     to.write_all(&head.finish()).await?;
     for part in body.parts() {
         to.write_all(part).await?;
@@ -42,7 +43,7 @@ pub(super) async fn write(to: &mut (impl AsyncWrite + Unpin), message: &Message)
     Ok(())
 }
 
-/// Reads the next message; none if the peer has closed the connection between two.
+/// Reads the next message. Returns `None` if the peer closed the connection between messages.
 pub(super) async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Message>> {
     let mut length = [0; 4];
     if from.read(&mut length[..1]).await? == 0 {
@@ -51,7 +52,7 @@ pub(super) async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Opti
     from.read_exact(&mut length[1..]).await?;
     let length = u32::from_le_bytes(length) as usize;
     let body_bytes = length.checked_sub(HEAD_BYTES).filter(|bytes| *bytes <= BODY_BYTES_MAX);
-    let body_bytes = body_bytes.ok_or_else(|| malformed("message has no possible length"))?;
+    let body_bytes = body_bytes.ok_or_else(|| malformed("invalid message length"))?;
     let mut head = [0; HEAD_BYTES];
     from.read_exact(&mut head).await?;
     let mut body = vec![0; body_bytes];
@@ -65,14 +66,14 @@ fn decode(head: &[u8], body: Vec<u8>) -> Result<Message, Malformed> {
     let group = match Stream::ALL.into_iter().find(|stream| stream.number() == number) {
         Some(stream) => GroupId::Partition(PartitionId { stream, index }),
         None if (number, index) == (CATALOG, 0) => GroupId::Catalog,
-        None => return Err(Malformed("group of a message")),
+        None => return Err(Malformed("message group")),
     };
     let (from, to) = (ReplicaId(fields.u64()?), ReplicaId(fields.u64()?));
     let kind = match fields.u8()? {
         REQUEST => MessageKind::Request,
-        ANSWER => MessageKind::Answer,
-        REFUSAL => MessageKind::Refusal,
-        _ => return Err(Malformed("kind of a message")),
+        RESPONSE => MessageKind::Answer,
+        REJECTION => MessageKind::Refusal,
+        _ => return Err(Malformed("message kind")),
     };
     let correlation = fields.u64()?;
     fields.finish()?;
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_arrive_as_they_were_sent() {
+    async fn messages_round_trip() {
         let sent = [
             message(GroupId::Catalog, MessageKind::Request, &[b"vote"]),
             message(
@@ -109,11 +110,11 @@ mod tests {
         }
         let mut from = &wire[..];
         for sent in &sent {
-            let read = read(&mut from).await.unwrap().expect("there is another one");
-            let told = |message: &Message| {
+            let read = read(&mut from).await.unwrap().expect("another message follows");
+            let header = |message: &Message| {
                 (message.group, message.from, message.to, message.kind, message.correlation)
             };
-            assert_eq!(told(&read), told(sent));
+            assert_eq!(header(&read), header(sent));
             assert_eq!(read.body.parts().concat(), sent.body.parts().concat());
         }
         assert!(read(&mut from).await.unwrap().is_none());
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn impossible_lengths_and_kinds_are_refused() {
+    async fn invalid_lengths_and_kinds_are_rejected() {
         let mut wire = Vec::new();
         write(&mut wire, &message(GroupId::Catalog, MessageKind::Request, &[])).await.unwrap();
         for (at, byte) in [(0, 5), (3, 255), (4, 200), (5, 1), (23, 3)] {

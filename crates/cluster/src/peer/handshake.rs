@@ -1,4 +1,4 @@
-//! The first words on a connection: both ends say who they are, and refuse a stranger with the reason.
+//! The peer handshake. Both ends exchange identities, and an unexpected peer is rejected with a reason.
 
 use std::{io, sync::Arc};
 
@@ -14,29 +14,29 @@ use crate::{
     roster::Roster,
 };
 
-/// Sent first, so that anything else that connects is told apart.
+/// The first bytes on a connection, which distinguish this protocol from others.
 const MAGIC: [u8; 8] = *b"\x89fanfare";
-/// Format of the handshake and of all that follows on the connection.
+/// The version of the handshake and of all messages that follow it.
 const VERSION: u16 = 2;
 const GREETING_BYTES: usize = 8 + 2 + 1;
 const HELLO_BYTES: usize = IDENTITY_BYTES + 8 + 8;
 const IDENTITY_BYTES: usize = 16 + 8 + 16;
-/// In the place of a traffic class: the question how far the node belongs to a cluster.
+/// Sent instead of a traffic class to request the node's bootstrap state.
 const INQUIRY: u8 = 0xff;
-/// In the place of a traffic class: the question of an empty node for the place that it is expected in.
-const PLACE: u8 = 0xfe;
-/// Longest list of first nodes, and longest address.
+/// Sent instead of a traffic class by an empty node to request the id that was assigned to it.
+const ASSIGNMENT: u8 = 0xfe;
+/// The maximum length of an address or of the initial member list.
 const TEXT_BYTES_MAX: usize = 4096;
 
 const ACCEPTED: u8 = 0xf0;
-const REFUSED: u8 = 0xf1;
+const REJECTED: u8 = 0xf1;
 const REASON_BYTES_MAX: usize = 512;
 
-/// Introduces this node.
+/// The state that this node needs to perform handshakes.
 #[derive(Clone)]
 pub(super) struct Handshake {
     pub(super) standing: Arc<RwLock<FounderStanding>>,
-    /// None of a node that was told its identity.
+    /// `None` if the transport was created with a fixed identity.
     pub(super) founders: Option<Arc<Founders>>,
     pub(super) roster: Arc<RwLock<Roster>>,
     pub(super) clock: Arc<MajorityClock>,
@@ -45,20 +45,20 @@ pub(super) struct Handshake {
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConnectionPurpose {
-    /// Node `node` is going to send messages of this class.
+    /// Node `node` will send messages of traffic class `class`.
     Peer { node: u64, class: TrafficClass },
-    /// An inquiry, which is answered.
+    /// A one-off request that was handled during the handshake.
     Inquiry,
 }
 
-/// The reason why there is no connection.
+/// An error from establishing a peer connection.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("there is no peer port of a Fanfare node, or one of an incompatible version")]
+    #[error("the address is not a Fanfare peer port, or the node runs an incompatible version")]
     Foreign,
-    /// For the operators of both nodes.
+    /// A rejection. The reason is logged on both nodes.
     #[error("{0}")]
     Refused(String),
 }
@@ -69,16 +69,16 @@ impl From<Malformed> for HandshakeError {
     }
 }
 
-/// Introduction of the dialling end.
+/// The identification sent by the dialling node.
 struct Hello {
     from: Identity,
-    /// The node that it means to speak to.
+    /// The id of the node that the sender expects to reach.
     to: u64,
     unix_ms: u64,
 }
 
 impl Handshake {
-    /// The identity of this node, if it has one.
+    /// Returns this node's identity, if it has one.
     pub(super) fn own(&self) -> Option<Identity> {
         match *self.standing.read() {
             FounderStanding::Empty => None,
@@ -86,7 +86,7 @@ impl Handshake {
         }
     }
 
-    /// Asks founder `to`, at the other end of `stream`, how far it belongs to a cluster.
+    /// Requests the bootstrap state of node `to` over `stream`.
     pub(super) async fn inquire(
         &self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -94,14 +94,14 @@ impl Handshake {
     ) -> Result<FounderStanding, HandshakeError> {
         let founders = self.founders.as_ref().map(|founders| founders.text()).unwrap_or_default();
         let length = u16::try_from(founders.len()).map_err(|_| HandshakeError::Foreign)?;
-        let mut question = Writer::new();
-        question.bytes(&MAGIC).u16(VERSION).u8(INQUIRY).u64(to).u16(length).bytes(founders.as_bytes());
-        stream.write_all(&question.finish()).await?;
+        let mut request = Writer::new();
+        request.bytes(&MAGIC).u16(VERSION).u8(INQUIRY).u64(to).u16(length).bytes(founders.as_bytes());
+        stream.write_all(&request.finish()).await?;
         stream.flush().await?;
         read_acceptance(stream).await?;
-        let mut answer = [0; 1 + IDENTITY_BYTES];
-        stream.read_exact(&mut answer).await?;
-        let mut fields = Reader::new(&answer, "answer to an inquiry");
+        let mut response = [0; 1 + IDENTITY_BYTES];
+        stream.read_exact(&mut response).await?;
+        let mut fields = Reader::new(&response, "inquiry response");
         match (fields.u8()?, take_identity(&mut fields)?) {
             (0, _) => Ok(FounderStanding::Empty),
             (1, theirs) => Ok(FounderStanding::Member(theirs)),
@@ -110,7 +110,7 @@ impl Handshake {
         }
     }
 
-    async fn answer_inquiry(
+    async fn serve_inquiry(
         &self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     ) -> Result<(), HandshakeError> {
@@ -118,54 +118,56 @@ impl Handshake {
         let standing = *self.standing.read();
         let own = self.founders.as_ref().map(|founders| (founders.number(), founders.text()));
         let checked = match (standing, own) {
-            // A node in a lost founder's place answers for that one, or the last founder could never be replaced.
+            // A replacement node responds on behalf of the initial member that it replaced. Otherwise the last initial
+            // member could never be replaced.
             (FounderStanding::Founded(own), _) if own.node != to && Founders::is_founder(own.node) => {
                 Err(wrong_address(own.node, to))
             }
             (FounderStanding::Founded(_), _) | (_, None) => Ok(()),
             (_, Some((_, list))) if list != theirs => Err(HandshakeError::Refused(format!(
-                "it lists {list} as the first nodes, and the other {theirs}: give all of them one list"
+                "the initial member lists differ ({list} versus {theirs}): set the same cluster.initial_peers \
+                 on all nodes"
             ))),
             (_, Some((Some(number), _))) if number != to => Err(wrong_address(number, to)),
             (_, Some(_)) => Ok(()),
         };
-        let mut answer = Writer::new();
-        if !put_refusal(&mut answer, &checked) {
+        let mut response = Writer::new();
+        if !put_rejection(&mut response, &checked) {
             let (kind, identity) = match standing {
                 FounderStanding::Empty => (0, Identity { cluster: [0; 16], node: 0, incarnation: [0; 16] }),
                 FounderStanding::Member(own) => (1, own),
                 FounderStanding::Founded(own) => (2, own),
             };
-            put_identity(answer.u8(ACCEPTED).u8(kind), identity);
+            put_identity(response.u8(ACCEPTED).u8(kind), identity);
         }
-        stream.write_all(&answer.finish()).await?;
+        stream.write_all(&response.finish()).await?;
         stream.flush().await?;
         checked
     }
 
-    /// Tells an empty node its place, if an operator has given it one.
-    async fn answer_place(
+    /// Sends an empty node its cluster id and node id, if an operator has registered it as a replacement.
+    async fn serve_assignment(
         &self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     ) -> Result<(), HandshakeError> {
         let address = read_text(stream).await?;
-        let place = self.roster.read().place_at(&address);
+        let place = self.roster.read().assigned_id(&address);
         let found = match (*self.standing.read(), place) {
             (FounderStanding::Founded(own), Some(node)) => Ok((own.cluster, node)),
-            _ => Err(HandshakeError::Refused(format!("no node is expected at {address}"))),
+            _ => Err(HandshakeError::Refused(format!("no replacement node is registered at {address}"))),
         };
-        let mut answer = Writer::new();
-        if !put_refusal(&mut answer, &found)
+        let mut response = Writer::new();
+        if !put_rejection(&mut response, &found)
             && let Ok((cluster, node)) = &found
         {
-            answer.u8(ACCEPTED).bytes(cluster).u64(*node);
+            response.u8(ACCEPTED).bytes(cluster).u64(*node);
         }
-        stream.write_all(&answer.finish()).await?;
+        stream.write_all(&response.finish()).await?;
         stream.flush().await?;
         Ok(())
     }
 
-    /// Introduces this node to node `to`, at the other end of `stream`.
+    /// Performs the client side of the handshake with node `to`.
     pub(super) async fn dial(
         &self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -177,16 +179,16 @@ impl Handshake {
         stream.write_all(&hello.encode(class)).await?;
         stream.flush().await?;
         read_acceptance(stream).await?;
-        let mut answer = [0; IDENTITY_BYTES + 8];
-        stream.read_exact(&mut answer).await?;
-        let mut fields = Reader::new(&answer, "handshake");
+        let mut response = [0; IDENTITY_BYTES + 8];
+        stream.read_exact(&mut response).await?;
+        let mut fields = Reader::new(&response, "handshake");
         let (found, unix_ms) = (take_identity(&mut fields)?, fields.u64()?);
         check(own, found, to)?;
         self.clock.hear(to, unix_ms);
         Ok(())
     }
 
-    /// Hears who has connected and why, and answers.
+    /// Performs the server side of the handshake and returns the purpose of the connection.
     pub(super) async fn accept(
         &self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -194,13 +196,13 @@ impl Handshake {
         let mut bytes = [0; GREETING_BYTES];
         stream.read_exact(&mut bytes).await?;
         let class = match decode_greeting(&bytes)? {
-            OpeningWords::Peer(class) => class,
-            OpeningWords::Inquiry => {
-                self.answer_inquiry(stream).await?;
+            Greeting::Peer(class) => class,
+            Greeting::Inquiry => {
+                self.serve_inquiry(stream).await?;
                 return Ok(ConnectionPurpose::Inquiry);
             }
-            OpeningWords::Place => {
-                self.answer_place(stream).await?;
+            Greeting::Assignment => {
+                self.serve_assignment(stream).await?;
                 return Ok(ConnectionPurpose::Inquiry);
             }
         };
@@ -211,7 +213,7 @@ impl Handshake {
         let checked = own.and_then(|own| {
             if self.roster.read().is_replaced(hello.to) {
                 let (old, new) = (hello.to, own.node);
-                return Err(HandshakeError::Refused(format!("node {new} has taken the place of node {old}")));
+                return Err(HandshakeError::Refused(format!("node {old} was replaced by node {new}")));
             }
             if hello.to != own.node {
                 return Err(wrong_address(own.node, hello.to));
@@ -222,13 +224,13 @@ impl Handshake {
             }
             Ok(own)
         });
-        let mut answer = Writer::new();
-        if !put_refusal(&mut answer, &checked)
+        let mut response = Writer::new();
+        if !put_rejection(&mut response, &checked)
             && let Ok(own) = &checked
         {
-            put_identity(answer.u8(ACCEPTED), *own).u64(self.clock.own_unix_ms());
+            put_identity(response.u8(ACCEPTED), *own).u64(self.clock.own_unix_ms());
         }
-        stream.write_all(&answer.finish()).await?;
+        stream.write_all(&response.finish()).await?;
         stream.flush().await?;
         checked?;
         self.clock.hear(hello.from.node, hello.unix_ms);
@@ -236,20 +238,20 @@ impl Handshake {
     }
 }
 
-/// Writes the reason if there is one.
-fn put_refusal<T>(answer: &mut Writer, checked: &Result<T, HandshakeError>) -> bool {
-    let Err(refusal) = checked else { return false };
-    let reason = refusal.to_string();
+/// Writes a rejection if `checked` is an error, and returns whether it did.
+fn put_rejection<T>(response: &mut Writer, checked: &Result<T, HandshakeError>) -> bool {
+    let Err(rejection) = checked else { return false };
+    let reason = rejection.to_string();
     let end = reason.floor_char_boundary(REASON_BYTES_MAX);
-    let length = u16::try_from(end).expect("reasons are cut short");
-    answer.u8(REFUSED).u16(length).bytes(&reason.as_bytes()[..end]);
+    let length = u16::try_from(end).expect("the reason was truncated to fit");
+    response.u8(REJECTED).u16(length).bytes(&reason.as_bytes()[..end]);
     true
 }
 
 async fn read_acceptance(stream: &mut (impl AsyncRead + Unpin)) -> Result<(), HandshakeError> {
     match stream.read_u8().await? {
         ACCEPTED => Ok(()),
-        REFUSED => {
+        REJECTED => {
             let length = usize::from(stream.read_u16_le().await?).min(REASON_BYTES_MAX);
             let mut reason = vec![0; length];
             stream.read_exact(&mut reason).await?;
@@ -260,20 +262,20 @@ async fn read_acceptance(stream: &mut (impl AsyncRead + Unpin)) -> Result<(), Ha
     }
 }
 
-/// Asks for the place of this node, which is empty and listens at `own`.
-pub(super) async fn ask_place(
+/// Requests the cluster id and node id assigned to this empty node, which listens at `own`.
+pub(super) async fn request_assignment(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     own: &str,
 ) -> Result<ClusterMember, HandshakeError> {
     let length = u16::try_from(own.len()).map_err(|_| HandshakeError::Foreign)?;
-    let mut question = Writer::new();
-    question.bytes(&MAGIC).u16(VERSION).u8(PLACE).u16(length).bytes(own.as_bytes());
-    stream.write_all(&question.finish()).await?;
+    let mut request = Writer::new();
+    request.bytes(&MAGIC).u16(VERSION).u8(ASSIGNMENT).u16(length).bytes(own.as_bytes());
+    stream.write_all(&request.finish()).await?;
     stream.flush().await?;
     read_acceptance(stream).await?;
-    let mut answer = [0; 16 + 8];
-    stream.read_exact(&mut answer).await?;
-    let mut fields = Reader::new(&answer, "place in a cluster");
+    let mut response = [0; 16 + 8];
+    stream.read_exact(&mut response).await?;
+    let mut fields = Reader::new(&response, "node assignment");
     Ok(ClusterMember { cluster: fields.array()?, node: fields.u64()? })
 }
 
@@ -289,61 +291,61 @@ async fn read_text(stream: &mut (impl AsyncRead + Unpin)) -> Result<String, Hand
 
 fn replaced(node: u64) -> HandshakeError {
     HandshakeError::Refused(format!(
-        "node {node} was replaced by another and must not come back: stop it; with an empty data directory it can take the \
-         place of a node that is lost"
+        "node {node} was replaced and cannot rejoin: stop it, or restart it with an empty data directory to use it as \
+         a replacement for a lost node"
     ))
 }
 
 fn no_member() -> HandshakeError {
-    HandshakeError::Refused("the node is no member of a cluster yet".to_owned())
+    HandshakeError::Refused("the node has not joined a cluster yet".to_owned())
 }
 
 fn wrong_address(own: u64, meant: u64) -> HandshakeError {
     HandshakeError::Refused(format!(
-        "this address is that of node {own}, not of node {meant}: correct the addresses of the peers"
+        "this address belongs to node {own}, not node {meant}: correct the peer addresses"
     ))
 }
 
 fn check(own: Identity, found: Identity, expected: u64) -> Result<(), HandshakeError> {
-    let refused = |reason: String| Err(HandshakeError::Refused(reason));
+    let rejected = |reason: String| Err(HandshakeError::Refused(reason));
     if found.cluster != own.cluster {
-        return refused(format!(
-            "node {} and node {} belong to different clusters: one of them has a data directory, or an address, of another",
+        return rejected(format!(
+            "node {} and node {} belong to different clusters: check their data directories and peer addresses",
             own.node, found.node
         ));
     }
     if found.node != expected {
-        return refused(format!("the address of node {expected} is that of node {}", found.node));
+        return rejected(format!("expected node {expected} at this address, but found node {}", found.node));
     }
     if found.node == own.node {
-        return refused(format!(
-            "there are two nodes {expected}: one of them runs on a copy of the other's data"
+        return rejected(format!(
+            "two nodes have id {expected}: one of them is running on a copy of the other's data directory"
         ));
     }
     Ok(())
 }
 
-/// The purpose of a connection, as its first bytes tell it.
-enum OpeningWords {
-    /// Messages of this class follow an introduction.
+/// The connection type, as declared in the greeting.
+enum Greeting {
+    /// A [`Hello`] follows, and then messages of this class.
     Peer(TrafficClass),
     Inquiry,
-    Place,
+    Assignment,
 }
 
-fn decode_greeting(bytes: &[u8]) -> Result<OpeningWords, Malformed> {
+fn decode_greeting(bytes: &[u8]) -> Result<Greeting, Malformed> {
     const FORMAT: &str = "handshake";
     let mut fields = Reader::new(bytes, FORMAT);
     if (fields.array()?, fields.u16()?) != (MAGIC, VERSION) {
         return Err(Malformed(FORMAT));
     }
     match fields.u8()? {
-        0 => Ok(OpeningWords::Peer(TrafficClass::Control)),
-        1 => Ok(OpeningWords::Peer(TrafficClass::Append)),
-        2 => Ok(OpeningWords::Peer(TrafficClass::Snapshot)),
-        3 => Ok(OpeningWords::Peer(TrafficClass::Forward)),
-        INQUIRY => Ok(OpeningWords::Inquiry),
-        PLACE => Ok(OpeningWords::Place),
+        0 => Ok(Greeting::Peer(TrafficClass::Control)),
+        1 => Ok(Greeting::Peer(TrafficClass::Append)),
+        2 => Ok(Greeting::Peer(TrafficClass::Snapshot)),
+        3 => Ok(Greeting::Peer(TrafficClass::Forward)),
+        INQUIRY => Ok(Greeting::Inquiry),
+        ASSIGNMENT => Ok(Greeting::Assignment),
         _ => Err(Malformed(FORMAT)),
     }
 }

@@ -1,4 +1,4 @@
-//! The port for peers.
+//! The listener for the peer port.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,27 +7,27 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{TcpTransport, accepted};
 
-/// Connections at once: four from each peer, and those that a peer has left behind and that have not timed out.
+/// The limit on concurrent connections. Each peer uses four, plus any abandoned ones that have not timed out yet.
 const CONNECTIONS_MAX: usize = 256;
-/// Pause after a connection could not be accepted: descriptors are short, and come back when others end.
+/// The delay after `accept` fails. The usual cause is a lack of file descriptors, which clears as connections close.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(listener: TcpListener, transport: TcpTransport, stop: CancellationToken) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let tasks = TaskTracker::new();
     stop.run_until_cancelled(async {
         loop {
-            let place = places.clone().acquire_owned().await.expect("never closed");
+            let permit = permits.clone().acquire_owned().await.expect("never closed");
             match listener.accept().await {
                 Ok((socket, address)) => {
                     let (transport, stop) = (transport.clone(), stop.clone());
                     tasks.spawn(async move {
                         stop.run_until_cancelled(accepted::run(socket, address, &transport)).await;
-                        drop(place);
+                        drop(permit);
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "failed to accept a peer's connection; trying again");
+                    tracing::warn!(%error, "failed to accept a peer connection, retrying");
                     sleep(ACCEPT_RETRY).await;
                 }
             }

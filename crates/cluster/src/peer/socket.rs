@@ -1,4 +1,4 @@
-//! The sockets between nodes: their options, and TLS.
+//! Socket options and TLS for peer connections.
 
 use std::{io, time::Duration};
 
@@ -12,26 +12,27 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
-/// Bytes that the other end has not acknowledged for so long end the connection. After a cut of the network the system
-/// would send them again at ever longer intervals, and the connection would be of no use for minutes after the repair.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// An idle connection is looked after so often.
+/// The TCP user timeout, which closes a connection whose data stays unacknowledged for this long. Without it, the
+/// kernel's retransmission backoff would leave the connection unusable for minutes after a network partition heals.
+const USER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The TCP keepalive idle time and probe interval.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// Every TLS connection begins with a handshake record (RFC 8446, section 5.1). No other greeting does.
+/// The first byte of every TLS connection (RFC 8446, section 5.1). A plaintext greeting never starts with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// How connections between nodes are secured.
+/// The TLS settings for peer connections.
 #[derive(Clone)]
 pub struct PeerTls {
     pub tls: MutualTls,
-    /// False while a cluster changes over: connections without TLS are accepted, and made where a peer has none.
+    /// Whether TLS is required. If false, plaintext connections are accepted, and are used for peers without TLS. This
+    /// allows a running cluster to migrate to TLS.
     pub is_strict: bool,
 }
 
 /// A connection with or without TLS.
 pub(super) type PeerSocket = Either<TcpStream, TlsStream<TcpStream>>;
 
-/// The two directions of a connection.
+/// The read and write halves of a connection.
 pub(super) struct SocketHalves {
     pub(super) from: Box<dyn AsyncRead + Send + Unpin>,
     pub(super) to: Box<dyn AsyncWrite + Send + Unpin>,
@@ -49,14 +50,16 @@ pub(super) async fn connect(address: &str, tls: Option<&PeerTls>) -> io::Result<
     let secured = TlsConnector::from(tls.client.clone()).connect(name, plain().await?).await;
     match secured {
         Ok(secured) => Ok(Either::Right(secured.into())),
-        // A peer that has no TLS yet closes the connection at the first byte.
+        // A peer without TLS closes the connection after the first byte.
         Err(error) if !is_strict && is_closed(&error) => Ok(Either::Left(plain().await?)),
-        Err(error) => Err(io::Error::new(error.kind(), format!("no TLS: {error}"))),
+        Err(error) => Err(io::Error::new(error.kind(), format!("TLS handshake failed: {error}"))),
     }
 }
 
+/// Configures an accepted socket and performs the TLS handshake if the peer starts one.
+///
 /// # Errors
-/// If the connection is not secured as it has to be. The text is for the operator of the peer.
+/// Fails if the handshake fails, or if the peer uses plaintext in strict mode.
 pub(super) async fn accept(socket: TcpStream, tls: Option<&PeerTls>) -> io::Result<PeerSocket> {
     prepare(&socket)?;
     let Some(PeerTls { tls, is_strict }) = tls else { return Ok(Either::Left(socket)) };
@@ -69,7 +72,7 @@ pub(super) async fn accept(socket: TcpStream, tls: Option<&PeerTls>) -> io::Resu
     if *is_strict {
         return Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
-            "it has no TLS, and cluster.tls.mode is strict",
+            "the peer connected without TLS, but cluster.tls.mode is strict",
         ));
     }
     Ok(Either::Left(socket))
@@ -97,8 +100,8 @@ fn is_closed(error: &io::Error) -> bool {
 
 fn prepare(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
-    let silence_ms = u32::try_from(SILENCE_MAX.as_millis()).unwrap_or(u32::MAX);
-    sockopt::set_tcp_user_timeout(socket, silence_ms)?;
+    let timeout_ms = u32::try_from(USER_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
+    sockopt::set_tcp_user_timeout(socket, timeout_ms)?;
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, KEEP_ALIVE)?;
     sockopt::set_tcp_keepintvl(socket, KEEP_ALIVE)?;

@@ -1,4 +1,4 @@
-//! Three replicas of a partition over real sockets, and who is refused at the port.
+//! Tests replication over real sockets and access control on the peer port.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -25,7 +25,7 @@ use super::{
     *,
 };
 
-/// Longer than anything here takes on a busy machine.
+/// Generous enough for a heavily loaded machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 const PARTITION: PartitionId = PartitionId { stream: fanfare_model::Stream::Events, index: 3 };
 
@@ -104,24 +104,24 @@ impl Node {
     async fn holds(&self, events: u64) {
         let mut positions = self.partition.positions();
         let caught_up = positions.wait_for(|positions| positions.high_watermark.0 == events);
-        timeout(DEADLINE, caught_up).await.expect("it catches up in time").unwrap();
+        timeout(DEADLINE, caught_up).await.expect("the replica did not catch up").unwrap();
     }
 
     async fn stop(self) {
         self.partition.shutdown().await;
         self.stop.cancel();
         self.tasks.close();
-        timeout(DEADLINE, self.tasks.wait()).await.expect("its tasks end in time");
+        timeout(DEADLINE, self.tasks.wait()).await.expect("shutdown timed out");
         self.host.store().close();
     }
 }
 
-/// Publishes through whichever node leads, with the same id until the event is committed.
+/// Publishes to the current leader, retrying with the same id until the event commits.
 async fn publish(nodes: &[Option<Node>], id: u128, bytes: usize) {
-    let mut look = interval(Duration::from_millis(5));
+    let mut poll = interval(Duration::from_millis(5));
     let committed = async {
         loop {
-            look.tick().await;
+            poll.tick().await;
             let Some(leader) = nodes.iter().flatten().find(|node| node.leads()) else { continue };
             let Ok(pending) = leader.partition.append(batch(id, bytes)) else { continue };
             if pending.committed().await.is_ok() {
@@ -129,11 +129,11 @@ async fn publish(nodes: &[Option<Node>], id: u128, bytes: usize) {
             }
         }
     };
-    timeout(DEADLINE, committed).await.expect("committed in time");
+    timeout(DEADLINE, committed).await.expect("commit timed out");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_partition_is_replicated_over_sockets_and_outlives_its_leader() {
+async fn partition_replicates_over_tcp_and_survives_leader_loss() {
     let mut listeners = Vec::new();
     let mut founders = Vec::new();
     for node in 1..=3 {
@@ -147,7 +147,7 @@ async fn a_partition_is_replicated_over_sockets_and_outlives_its_leader() {
     for ((number, listener), files) in (1..).zip(listeners).zip(&files) {
         nodes.push(Some(Node::open(number, listener, &founders, files).await));
     }
-    // The second is larger than the buffers of sockets, and than what one entry collects.
+    // The second event exceeds both the socket buffers and the entry size limit.
     for (id, bytes) in [(1, 10), (2, 3 << 20), (3, 10)] {
         publish(&nodes, id, bytes).await;
     }
@@ -155,14 +155,17 @@ async fn a_partition_is_replicated_over_sockets_and_outlives_its_leader() {
         node.holds(3).await;
     }
 
-    let leader = nodes.iter().position(|node| node.as_ref().is_some_and(Node::leads)).expect("one leads");
-    nodes[leader].take().expect("it is open").stop().await;
+    let leader = nodes
+        .iter()
+        .position(|node| node.as_ref().is_some_and(Node::leads))
+        .expect("the partition has a leader");
+    nodes[leader].take().expect("the leader is running").stop().await;
     publish(&nodes, 4, 10).await;
-    let listener = TcpListener::bind(&founders[leader].address).await.expect("its port is free again");
+    let listener = TcpListener::bind(&founders[leader].address).await.expect("the port is free again");
     let number = founders[leader].node;
     nodes[leader] = Some(Node::open(number, listener, &founders, &files[leader]).await);
     publish(&nodes, 5, 10).await;
-    // All before the first stops: who is left alone hears of no commit.
+    // Check every node before stopping any. A node without a leader would never receive the final commit index.
     for node in nodes.iter().flatten() {
         node.holds(5).await;
     }
@@ -171,29 +174,29 @@ async fn a_partition_is_replicated_over_sockets_and_outlives_its_leader() {
     }
 }
 
-/// What both ends say of a connection from `from` that is meant for node `to`.
+/// Runs a handshake from `from`, addressed to node `to`. Returns the error at each end, or an empty string on success.
 async fn shake_hands(from: &TcpTransport, to: u64, at: &TcpTransport) -> (String, String) {
     let (mut near, mut far) = duplex(1 << 10);
-    let told =
+    let error_text =
         |result: Result<(), HandshakeError>| result.err().map_or(String::new(), |error| error.to_string());
     let dialled = from.handshake.dial(&mut near, to, TrafficClass::Append);
     let accepted = at.handshake.accept(&mut far);
     let (dialled, accepted) = timeout(DEADLINE, async { tokio::join!(dialled, accepted) }).await.unwrap();
     if let Ok(peer) = &accepted {
-        let node = from.handshake.own().expect("it has an identity").node;
+        let node = from.handshake.own().expect("the node has an identity").node;
         assert_eq!(*peer, ConnectionPurpose::Peer { node, class: TrafficClass::Append });
     }
-    (told(dialled), told(accepted.map(drop)))
+    (error_text(dialled), error_text(accepted.map(drop)))
 }
 
 #[tokio::test]
-async fn strangers_are_refused_with_the_same_reason_at_both_ends() {
+async fn unexpected_peers_are_rejected_with_the_same_reason_at_both_ends() {
     let own = transport(1, 2);
     assert_eq!(shake_hands(&transport(1, 1), 2, &own).await, (String::new(), String::new()));
     for (stranger, to, expected) in [
         (transport(2, 1), 2, "different clusters"),
-        (transport(1, 1), 3, "that of node 2, not of node 3"),
-        (transport(1, 2), 2, "two nodes 2"),
+        (transport(1, 1), 3, "belongs to node 2, not node 3"),
+        (transport(1, 2), 2, "two nodes have id 2"),
     ] {
         let (dialled, accepted) = shake_hands(&stranger, to, &own).await;
         assert!(dialled.contains(expected) && accepted == dialled, "{dialled:?} {accepted:?}");
@@ -201,26 +204,30 @@ async fn strangers_are_refused_with_the_same_reason_at_both_ends() {
 }
 
 #[tokio::test]
-async fn other_protocols_get_no_answer() {
+async fn other_protocols_get_no_response() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
     let serving = TaskTracker::new().spawn(transport(1, 1).serve(listener, stop.clone()));
     let mut socket = TcpStream::connect(address).await.unwrap();
     socket.write_all(&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".repeat(4)).await.unwrap();
-    let mut answer = Vec::new();
-    // Closed with bytes unread, the connection may end in a reset.
-    let closed = timeout(DEADLINE, socket.read_to_end(&mut answer)).await.expect("it is closed in time");
-    assert!(closed.is_err() || answer.is_empty(), "{answer:?}");
+    let mut response = Vec::new();
+    // Closing a socket with unread data can reset the connection.
+    let closed =
+        timeout(DEADLINE, socket.read_to_end(&mut response)).await.expect("the connection was not closed");
+    assert!(closed.is_err() || response.is_empty(), "{response:?}");
     stop.cancel();
-    timeout(DEADLINE, serving).await.expect("it stops in time").unwrap();
+    timeout(DEADLINE, serving).await.expect("shutdown timed out").unwrap();
 }
 
 #[tokio::test]
-async fn a_peer_that_is_not_there_is_told_at_once_and_again_after_each_try() {
+async fn unreachable_peer_fails_fast_and_reports_each_attempt() {
     let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
     let connection = transport(1, 1).connect(2, &address);
     let mut breaks = connection.breaks();
-    timeout(DEADLINE, breaks.wait_for(|breaks| *breaks > 1)).await.expect("it tries again").unwrap();
+    timeout(DEADLINE, breaks.wait_for(|breaks| *breaks > 1))
+        .await
+        .expect("the dialler did not retry")
+        .unwrap();
     let body = Payload::new(vec![Bytes::from_static(b"vote")]);
     let (from, to) = (ReplicaId(1), ReplicaId(2));
     let message =
@@ -230,7 +237,7 @@ async fn a_peer_that_is_not_there_is_told_at_once_and_again_after_each_try() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_replaced_is_dialled_no_more() {
+async fn replaced_node_is_no_longer_dialled() {
     let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
     let transport = transport(1, 1);
     let _held = transport.connect(2, &address);
@@ -238,11 +245,11 @@ async fn a_node_that_was_replaced_is_dialled_no_more() {
     let cluster = ClusterView { replaced: [BrokerId(2)].into(), ..ClusterView::default() };
     *transport.handshake.roster.write() = Roster::of(&cluster);
     transport.tasks.close();
-    timeout(DEADLINE, transport.tasks.wait()).await.expect("the dialler ends");
+    timeout(DEADLINE, transport.tasks.wait()).await.expect("the dialler did not exit");
     assert!(transport.peers().is_empty());
 }
 
-/// A transport with a certificate of `authority` for the address that all nodes of a test have.
+/// Creates a transport with a certificate for 127.0.0.1, signed by `authority`.
 fn secured(node: u64, authority: &Authority, is_strict: bool) -> TcpTransport {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
@@ -258,7 +265,7 @@ fn secured(node: u64, authority: &Authority, is_strict: bool) -> TcpTransport {
 }
 
 #[tokio::test]
-async fn nodes_know_each_other_by_their_authority_and_a_cluster_can_change_over() {
+async fn peers_authenticate_by_ca_and_can_migrate_to_tls() {
     let (own, foreign) = (Authority::new(), Authority::new());
     for (dialler, listening, is_connected) in [
         (secured(1, &own, true), secured(2, &own, true), true),
@@ -274,9 +281,9 @@ async fn nodes_know_each_other_by_their_authority_and_a_cluster_can_change_over(
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, stop) = (listener.local_addr().unwrap().to_string(), CancellationToken::new());
         let serving = TaskTracker::new().spawn(listening.serve(listener, stop.clone()));
-        let answer = timeout(DEADLINE, dialler.inquire(2, &address)).await.expect("answered in time");
-        assert_eq!(answer.is_ok(), is_connected, "{answer:?}");
+        let response = timeout(DEADLINE, dialler.inquire(2, &address)).await.expect("request timed out");
+        assert_eq!(response.is_ok(), is_connected, "{response:?}");
         stop.cancel();
-        timeout(DEADLINE, serving).await.expect("it stops in time").unwrap();
+        timeout(DEADLINE, serving).await.expect("shutdown timed out").unwrap();
     }
 }

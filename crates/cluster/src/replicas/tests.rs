@@ -10,11 +10,11 @@ use tokio::time::timeout;
 use super::*;
 use crate::{NoForwarder, RouteError};
 
-/// Longer than anything here takes on a busy machine; a test that waits this long has failed.
+/// Generous enough for a heavily loaded machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 const SEGMENT_BYTES: u64 = 1 << 20;
 
-/// A node without a face: its files, its catalog and its replicas.
+/// A node with storage, a catalog and replicas, but no API.
 struct Node {
     files: MemoryFileSystem,
     view: MemoryView,
@@ -45,8 +45,8 @@ fn batch(id: u128) -> RecordBatch {
 }
 
 impl Node {
-    /// Does not wait until anything is applied.
-    async fn open_at_once(files: MemoryFileSystem, view: MemoryView, events: u16) -> Self {
+    /// Opens the node without waiting for recovery.
+    async fn open_without_waiting(files: MemoryFileSystem, view: MemoryView, events: u16) -> Self {
         let options = StoreOptions {
             segment_bytes: SEGMENT_BYTES,
             pool_segments_max: 1,
@@ -61,7 +61,7 @@ impl Node {
         let host = Host::without_peers(store.clone(), environment);
         let storage = ViewStorage::Memory(view.clone());
         let opened = timeout(DEADLINE, Catalog::open(&host, storage, CatalogOptions::default()));
-        let catalog = opened.await.expect("it opens in time").unwrap();
+        let catalog = opened.await.expect("opening the catalog timed out").unwrap();
         let memory = MemoryLimits {
             dedup_bytes_max: 8 << 20,
             queue_bytes_max: 64 << 20,
@@ -76,12 +76,13 @@ impl Node {
             forwarder: Arc::new(NoForwarder),
             tasks: TaskTracker::new(),
         };
-        let replicas = timeout(DEADLINE, Replicas::open(parts)).await.expect("they open in time").unwrap();
+        let replicas =
+            timeout(DEADLINE, Replicas::open(parts)).await.expect("opening the replicas timed out").unwrap();
         Self { files, view, store, catalog, replicas }
     }
 
     async fn open(files: MemoryFileSystem, view: MemoryView, events: u16) -> Self {
-        let node = Self::open_at_once(files, view, events).await;
+        let node = Self::open_without_waiting(files, view, events).await;
         node.replicas.directory().wait_for_leaders(DEADLINE).await;
         node
     }
@@ -92,8 +93,8 @@ impl Node {
 
     async fn stop(self) -> (MemoryFileSystem, MemoryView) {
         let Self { files, view, store, catalog, replicas } = self;
-        timeout(DEADLINE, replicas.shutdown()).await.expect("the replicas stop in time");
-        timeout(DEADLINE, catalog.shutdown()).await.expect("the catalog stops in time");
+        timeout(DEADLINE, replicas.shutdown()).await.expect("replica shutdown timed out");
+        timeout(DEADLINE, catalog.shutdown()).await.expect("catalog shutdown timed out");
         store.close();
         (files, view)
     }
@@ -108,7 +109,7 @@ impl Node {
         let mut order = AppendOrder::default();
         let partition = directory.local(PartitionId::events(index))?;
         let pending = partition.append_in_order(&mut order, batch(id))?;
-        timeout(DEADLINE, pending.committed()).await.expect("it commits in time").map(drop)
+        timeout(DEADLINE, pending.committed()).await.expect("commit timed out").map(drop)
     }
 
     fn open_partitions(&self) -> Vec<PartitionId> {
@@ -116,12 +117,12 @@ impl Node {
         locations.values().filter_map(|location| location.local().map(Partition::id)).collect()
     }
 
-    /// Waits until the directory answers so about events/`index`.
+    /// Waits until the presence of partition events/`index` in the directory matches `expected`.
     async fn located(&self, index: u16, expected: bool) {
         let mut locations = self.replicas.directory().watch();
         let id = PartitionId::events(index);
         let located = locations.wait_for(|locations| locations.contains_key(&id) == expected);
-        timeout(DEADLINE, located).await.expect("the replica follows the catalog in time").unwrap();
+        timeout(DEADLINE, located).await.expect("the directory did not follow the catalog").unwrap();
     }
 }
 
@@ -139,7 +140,7 @@ async fn restart_keeps_the_replica_ids_and_the_events() {
     assert_eq!(partition.positions().borrow().high_watermark.0, 1);
     let (files, view) = node.stop().await;
 
-    // More partitions are placed beside those that are there.
+    // Adding partitions leaves the existing replicas unchanged.
     let node = Node::open(files, view, 5).await;
     let more = node.ids();
     assert!(ids.iter().all(|id| more.contains(id)) && more.len() == 6, "{more:?}");
@@ -150,29 +151,32 @@ async fn restart_keeps_the_replica_ids_and_the_events() {
 }
 
 #[tokio::test]
-async fn nothing_is_read_before_what_was_acknowledged_is_applied() {
+async fn reads_wait_until_acknowledged_writes_are_applied() {
     let node = Node::new(1).await;
     for id in 0..100 {
         node.append(0, id).await.unwrap();
     }
     let (files, view) = node.stop().await;
-    let node = Node::open_at_once(files, view, 1).await;
+    let node = Node::open_without_waiting(files, view, 1).await;
     let (directory, partition) = (node.replicas.directory(), PartitionId::events(0));
     let recovered = directory.recovered(partition).await.unwrap();
     assert_eq!(recovered.positions().borrow().high_watermark.0, 100);
     node.stop().await;
-    let refused = directory.recovered_now(partition).map(drop);
-    assert_eq!(refused, Err(RouteError::Recovering { partition }), "a closed one has nothing to show");
+    let rejected = directory.recovered_now(partition).map(drop);
+    assert_eq!(rejected, Err(RouteError::Recovering { partition }), "a closed replica must not be readable");
 }
 
 #[tokio::test]
-async fn a_partition_that_is_not_here_is_a_typed_error() {
+async fn unknown_partition_returns_a_typed_error() {
     let node = Node::new(1).await;
     let directory = node.replicas.directory();
     let missing = PartitionId::events(7);
     assert_eq!(directory.local(missing).map(drop), Err(RouteError::NotFound { partition: missing }));
-    let refused = node.append(7, 1).await.unwrap_err();
-    assert!(matches!(refused, AppendError::NotLeader { partition, .. } if partition == missing), "{refused}");
+    let rejected = node.append(7, 1).await.unwrap_err();
+    assert!(
+        matches!(rejected, AppendError::NotLeader { partition, .. } if partition == missing),
+        "{rejected}"
+    );
     assert_eq!(node.open_partitions(), [PartitionId::events(0), PartitionId::dead_letters(0)]);
     node.stop().await;
 }
