@@ -1,4 +1,4 @@
-//! Memory of one node, divided evenly among its open partitions: 12 and 200 partitions have the same ceiling.
+//! Divides a node's memory evenly among its open partitions, so that the total does not depend on their number.
 
 use std::sync::{
     Arc,
@@ -7,44 +7,46 @@ use std::sync::{
 
 use crate::AppendLimits;
 
-/// Bytes of memory that all partitions of a node may take together.
+/// Memory limits in bytes, shared by all partitions on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryLimits {
-    /// Dedup windows, which forget early if this is too little.
+    /// For dedup windows. They evict ids early if this is too small.
     pub dedup_bytes_max: u64,
-    /// Batches taken and not answered yet.
+    /// For batches that have been accepted but have not completed.
     pub queue_bytes_max: u64,
-    /// Frames read from disk for readers that lag.
+    /// For frames read from disk by lagging readers.
     pub read_cache_bytes_max: u64,
 }
 
-/// The node-wide object that every partition of a node is opened with. Cheap to clone.
+/// Node-wide limits that are passed to every partition when it is opened. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Budgets(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     limits: MemoryLimits,
-    /// None limits nobody.
+    /// `None` disables per-account limits.
     append_limits: Option<AppendLimits>,
     partitions_expected: u64,
     open_partitions: AtomicU64,
 }
 
-/// One open partition's equal share. Shares shrink when more partitions than expected are open, and grow again when one
-/// closes. A dedup window gives its records back at its next insert; its hash tables stop growing.
+/// One open partition's share of the memory limits.
+///
+/// Shares shrink when more partitions than expected are open, and grow again when one closes. When its share shrinks, a
+/// dedup window frees records at its next insert, and its hash tables stop growing.
 #[derive(Debug)]
 pub(crate) struct BudgetShare(Budgets);
 
 impl Budgets {
-    /// Every share counts as if at least `partitions_expected` were open, so that the first partition of a start does not
-    /// fill the memory of those opened after it.
+    /// Creates the budgets. Shares are computed for at least `partitions_expected` partitions, so that the first one
+    /// opened at startup cannot use the memory meant for the others.
     #[must_use]
     pub fn new(limits: MemoryLimits, partitions_expected: u64) -> Self {
         Self::of(limits, partitions_expected, None)
     }
 
-    /// The same, for partitions of which each account appends as `rates` tells. Partitions that are open count no more.
+    /// Returns budgets with per-account append limits. Partitions that are already open are not counted in the result.
     #[must_use]
     pub fn with_append_limits(self, rates: AppendLimits) -> Self {
         Self::of(self.0.limits, self.0.partitions_expected, Some(rates))
@@ -60,7 +62,7 @@ impl Budgets {
     }
 
     pub(crate) fn share(&self) -> BudgetShare {
-        // Relaxed: the count is a divisor, and nothing else is published by it.
+        // Relaxed: the count is only a divisor and guards no other memory.
         self.0.open_partitions.fetch_add(1, Ordering::Relaxed);
         BudgetShare(self.clone())
     }
@@ -112,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn first_partition_of_a_start_takes_only_its_share() {
+    fn first_partition_opened_gets_only_its_share() {
         let limits = MemoryLimits { dedup_bytes_max: 1_200, queue_bytes_max: 0, read_cache_bytes_max: 0 };
         assert_eq!(Budgets::new(limits, 12).share().dedup_bytes(), 100);
     }

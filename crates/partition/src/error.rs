@@ -1,4 +1,4 @@
-//! Errors by the caller's next step: repeat, route again, fix the request, or stop.
+//! Error types. The variants distinguish what the caller should do next: retry, reroute, fix the request or stop.
 
 use std::ops::Range;
 
@@ -7,44 +7,44 @@ use fanfare_model::{AccountId, Offset, PartitionId};
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum AppendError {
-    /// Too many bytes are queued for this partition. Not appended; repeat after `retry_after_ms`.
+    /// Too many bytes are queued for this partition. The batch was not appended. Retry after `retry_after_ms`.
     #[error("partition {partition} is overloaded")]
     Overloaded { partition: PartitionId, retry_after_ms: u64 },
-    /// Not appended.
-    #[error("partition {partition} has no leader here")]
+    /// The batch was not appended.
+    #[error("this node is not the leader of partition {partition}")]
     NotLeader { partition: PartitionId, leader: Option<u64> },
-    /// May or may not be committed: repeat with the same ids.
-    #[error("the outcome at partition {partition} is unknown")]
+    /// The batch may or may not have been committed. Retry with the same event ids.
+    #[error("the outcome of the append to partition {partition} is unknown")]
     Unknown { partition: PartitionId },
-    /// An earlier append of the same [`AppendOrder`](crate::AppendOrder) failed; not appended. Reopen the order and
-    /// repeat from the failed append.
-    #[error("an earlier append of the same order to partition {partition} failed")]
+    /// An earlier append in the same [`AppendOrder`](crate::AppendOrder) failed, so this batch was not appended. Reopen
+    /// the sequence and retry from the failed append.
+    #[error("an earlier append to partition {partition} in the same sequence failed")]
     EarlierFailed { partition: PartitionId },
-    /// The account's or the stream's retained bytes are at the quota; not appended. Room comes with retention.
+    /// The account or stream has reached its storage quota. The batch was not appended. Retention frees up space.
     #[error(
-        "account {account} keeps as many bytes in partition {partition} as its limit or its share allows; publish again when older events have left"
+        "account {account} has reached its storage limit or share in partition {partition}; retry after older events have expired"
     )]
     OverQuota { partition: PartitionId, account: AccountId },
-    /// The account appends faster than it may; not appended. Repeat after `retry_after_ms`.
+    /// The account exceeded its rate limit. The batch was not appended. Retry after `retry_after_ms`.
     #[error(
-        "account {account} publishes more events or bytes a second than it may: send again after the time given, or ask the operator for more"
+        "account {account} exceeded its rate limit for events or bytes per second; retry after the indicated delay, or ask the operator to raise the limit"
     )]
     RateLimited { partition: PartitionId, account: AccountId, retry_after_ms: u64 },
-    /// The disk is full or below its reserve; not appended.
+    /// Free disk space is below the reserve. The batch was not appended.
     #[error(
-        "partition {partition} takes no events: the disk is full, and the operator has to free some space"
+        "partition {partition} cannot accept events: the disk is full, and the operator must free up space"
     )]
     DiskFull { partition: PartitionId },
     #[error("partition {partition} has stopped")]
     Stopped { partition: PartitionId },
-    /// Events at `offsets` cannot be read (an empty range: unknown ones). The partition takes no event until an operator
-    /// has repaired it.
-    #[error("partition {partition} is damaged{}: it takes no events until the operator has repaired it", offsets_lost(.offsets))]
+    /// The events at `offsets` cannot be read. The range is empty if the offsets are unknown. The partition rejects
+    /// appends until an operator repairs it.
+    #[error("partition {partition} is damaged{}: it cannot accept events until the operator repairs it", offsets_lost(.offsets))]
     Damaged { partition: PartitionId, offsets: Range<Offset> },
 }
 
 impl AppendError {
-    /// True if the same batch may be taken later, as it is; so may one with an unknown outcome.
+    /// Returns true if the same batch can be retried unchanged, which includes an unknown outcome.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
@@ -63,15 +63,15 @@ impl AppendError {
 pub enum ReadError {
     #[error("offset {offset} is below the start of the log, {log_start}")]
     OutOfRange { offset: Offset, log_start: Offset },
-    #[error("offset {offset} is not written yet: the next one is {high_watermark}")]
+    #[error("offset {offset} is not written yet: the next offset is {high_watermark}")]
     Ahead { offset: Offset, high_watermark: Offset },
-    /// CommittedEvent events at `offsets` cannot be read; an empty range means that the offsets are unknown. `detail` names
-    /// files and is for the operator alone.
+    /// The committed events at `offsets` cannot be read. The range is empty if the offsets are unknown. `detail`
+    /// contains file paths and must be shown only to the operator.
     #[error("partition {partition}: data is lost: {detail}")]
     DataLoss { partition: PartitionId, detail: String, offsets: Range<Offset> },
 }
 
-/// The offsets as part of a sentence; empty if they are unknown.
+/// Formats the offsets for an error message. Returns an empty string if they are unknown.
 pub(crate) fn offsets_lost(offsets: &Range<Offset>) -> String {
     if offsets.is_empty() {
         return String::new();
@@ -81,37 +81,37 @@ pub(crate) fn offsets_lost(offsets: &Range<Offset>) -> String {
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CommandError {
-    #[error("partition {partition} has no leader here")]
+    #[error("this node is not the leader of partition {partition}")]
     NotLeader { partition: PartitionId },
     #[error("the outcome is unknown")]
     Unknown,
-    /// Refused by the state machine; nothing changed.
-    #[error("refused: {0}")]
+    /// The state machine rejected the command. Nothing changed.
+    #[error("rejected: {0}")]
     Refused(Refusal),
-    /// The command depends on a part of the log that cannot be read; nothing changed.
+    /// The command depends on a part of the log that cannot be read. Nothing changed.
     #[error(transparent)]
     Unreadable(#[from] ReadError),
     #[error("partition {partition} has stopped")]
     Stopped { partition: PartitionId },
 }
 
-/// The state machine's reason for refusing a command.
+/// The reason why the state machine rejected a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error("the subscription is not attached under this epoch")]
     Epoch,
-    #[error("the command was proposed in another term than its entry's")]
+    #[error("the leader's term changed before the command was appended")]
     Term,
     #[error("an event below the trim point is unsettled")]
     Unsettled,
-    #[error("the numbers do not add up")]
+    #[error("the event counts are inconsistent")]
     Accounting,
-    #[error("the position moved back or past the end")]
+    #[error("the position moves backwards or past the end of the log")]
     Position,
     #[error("the filter is too large, or too many earlier filters are still needed")]
     Filter,
     #[error(
-        "there is no such redrive that runs, another one of the subscription runs, or there are too many"
+        "the redrive is not running, the subscription already has a running redrive, or there are too many redrives"
     )]
     Redrive,
 }
@@ -132,15 +132,15 @@ pub enum OpenError {
     },
 }
 
-/// The defect of persisted bytes that cannot be decoded.
+/// The reason why stored bytes cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CodecError {
-    /// The bytes end early, are too many, or hold something else than the format says.
+    /// The input is truncated, has trailing bytes, or does not match the format.
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    #[error("{what} of version {version}, and this program knows version {known}")]
+    #[error("{what} has format version {version}, but this binary supports version {known}")]
     Version { what: &'static str, version: u16, known: u16 },
-    #[error("{0} has no such value")]
+    #[error("invalid {0}")]
     Value(&'static str),
     #[error("the checksum does not match")]
     Checksum,

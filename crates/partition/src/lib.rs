@@ -1,10 +1,10 @@
-//! One replicated log of events as the rest of Fanfare sees it: append, read, watch the high watermark, settle.
+//! A replicated event log with operations to append, read, watch the high watermark and settle events.
 //!
-//! Owns the formats of entries, commands and checkpoints, the pure state machine over them, and the one task that
-//! writes. It delivers nothing, parses no event, and acknowledges an event only after its entry is applied.
+//! This crate defines the entry, command and checkpoint formats, the deterministic state machine, and the writer task.
+//! It does not parse or deliver events. An event is acknowledged only after its entry has been applied.
 //!
-//! Start with the [`Partition`] handle. Then follow an event through the modules: `format` encodes it, `append` proposes
-//! it, `machine` applies the committed entry to `state`, and `read` returns it.
+//! Start with the [`Partition`] handle. Then follow an event through the modules: `format` encodes it, `append`
+//! proposes it, `machine` applies the committed entry to `state`, and `read` returns it.
 
 mod error;
 mod partition;

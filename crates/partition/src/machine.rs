@@ -1,8 +1,7 @@
-//! The state machine as the group runs it: the pure state and, beside it, the dedup window, both fed by every applied
-//! entry.
+//! The partition's Raft state machine. Applies each committed entry to the replicated state and the dedup window.
 //!
-//! Publishes positions, writes and restores checkpoints, and rebuilds from the log the state that is derived from it. The
-//! rules are in [`crate::state`].
+//! It also publishes positions, writes and restores checkpoints, and rebuilds derived state from the log. The state
+//! transitions are defined in [`crate::state`].
 
 use std::ops::{ControlFlow, Range};
 
@@ -31,7 +30,7 @@ pub(crate) struct Machine {
     dedup: DedupWindow,
     parts: MachineParts,
     positions: watch::Sender<Positions>,
-    /// Attachments that were made, changed or ended, as published.
+    /// Publishes the number of times that an attachment was created, changed or removed.
     attachment_changes: watch::Sender<u64>,
     changes: u64,
 }
@@ -85,7 +84,7 @@ impl Machine {
         self.state.usage(account)
     }
 
-    /// Positions as published after each run of applied entries.
+    /// Subscribes to the positions, which are published after each batch of applied entries.
     pub(crate) fn watch_positions(&self) -> watch::Receiver<Positions> {
         self.positions.subscribe()
     }
@@ -113,7 +112,7 @@ impl Machine {
     }
 
     fn apply_frame(&mut self, frame: &Frame, mode: ApplyMode) -> Result<Reply, ApplyError> {
-        // Decoded before anything changes: after an error the machine is still read.
+        // Decode before changing anything, because the machine is still read after an error.
         let entry = entry_of(frame)?;
         let reply = self.state.apply_decoded(frame, entry.as_ref(), mode)?;
         self.remember(&frame.header, entry.as_ref().map(Entry::table))?;
@@ -121,10 +120,10 @@ impl Machine {
         Ok(reply)
     }
 
-    /// Adds the identities of an entry's table, or those of a filler.
+    /// Adds the ids of an entry or filler to the dedup window.
     fn remember(&mut self, header: &FrameHeader, table: Option<&EntryTable>) -> Result<(), ApplyError> {
         let (index, base) = (header.position.index, Offset(header.base_offset));
-        // Not the time of the newest entry: after a start that one may be much newer than the entries that are read again.
+        // Do not use the state's last timestamp. After a restart, it may be much later than the entries being replayed.
         let time = self.dedup.last_time().max(Timestamp(header.time_ms));
         check_offsets(header)?;
         let gap = |gap: OffsetGap| ApplyError::Invariant { index, detail: gap.to_string() };
@@ -141,7 +140,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Observes the frames of `from..=last` by their headers and tables; payloads are skipped on disk.
+    /// Rebuilds derived state from the headers and tables of frames `from..=last`, without reading their bodies.
     fn observe_tables(&mut self, log: &Log, from: u64, last: u64) -> Result<(), RecoveryError> {
         let mut next = from;
         while next <= last {
@@ -174,7 +173,8 @@ impl Machine {
             if let Some(error) = failed {
                 return Err(recover_error(&error));
             }
-            // The whole frame has a checksum of its own: reading it tells damage from an entry of another version.
+            // If a table failed to decode, read the whole frame. Its checksum distinguishes corruption from a version
+            // mismatch.
             next = match unproven {
                 Some(index) => {
                     for frame in &log.read(index, index + 1, 1)? {
@@ -192,13 +192,13 @@ impl Machine {
         Ok(())
     }
 
-    /// First index of the log that the dedup window is rebuilt from: no identity below it would be remembered.
+    /// Returns the log index from which to rebuild the dedup window. Ids below it would be evicted anyway.
     fn dedup_start(&self, log: &Log, newest: &Frame) -> Result<u64, ReadError> {
         let bounds = log.bounds();
         let limits = self.parts.dedup_limits();
         let newest_time = self.state.last_time().max(Timestamp(newest.header.time_ms));
         let by_time = window_start(log, newest_time, limits.window_ms)?;
-        // One identity more than the budget holds, so that the window learns that it is cut short.
+        // Read one id more than the budget allows, so that the window detects that it has been shortened.
         let remembered = newest.header.end_offset().saturating_sub(limits.identities_max() + 1);
         let by_budget = log.index_of_offset(remembered.max(bounds.start_offset))?;
         let (first, last) = (first_index(&bounds), newest.header.position.index);
@@ -225,8 +225,8 @@ impl StateMachine for Machine {
     fn restore(&mut self, bytes: &[u8]) -> Result<(), MachineError> {
         self.state =
             PartitionState::restored(bytes, self.parts.stream).map_err(|error| undecodable(&error))?;
-        // The identities are those of another log: kept, the window would call events duplicates that the restored log
-        // does not hold. `recover` fills the window from this one.
+        // The window describes the previous log. Keeping it could mark events as duplicates that the restored log does
+        // not contain. `recover` refills it.
         self.dedup = self.parts.empty_window();
         self.changes += 1;
         self.publish_positions();
@@ -235,7 +235,7 @@ impl StateMachine for Machine {
     }
 
     fn anchor(&self) -> Option<Anchor> {
-        // A log that was never trimmed is anchored at its very start.
+        // A log that was never trimmed is anchored at its beginning.
         let start = || Anchor { position: Position::default(), next_offset: 0 };
         Some(self.state.anchor().unwrap_or_else(start))
     }
@@ -249,7 +249,7 @@ impl StateMachine for Machine {
         if holds_applied {
             let newest = log.read(upto.index, upto.index + 1, 1)?;
             let Some(newest) = newest.first() else {
-                let detail = format!("the log reaches to {:?} and does not return it", bounds.last);
+                let detail = format!("the log extends to {:?} but did not return the entry", bounds.last);
                 let source = MachineError::Invalid { detail };
                 return Err(RecoveryError::Entry { index: upto.index, source });
             };
@@ -264,7 +264,7 @@ impl StateMachine for Machine {
     }
 }
 
-/// Index of the oldest frame within the window, where pauses longer than the window count as a part of it.
+/// Returns the index of the oldest frame in the dedup window, counting each long gap as a fraction of the window.
 fn window_start(log: &Log, newest: Timestamp, window_ms: u64) -> Result<Option<u64>, ReadError> {
     let first = first_index(&log.bounds());
     let (mut upto_ms, mut left_ms, mut start) = (newest.0, window_ms, None);
@@ -287,7 +287,7 @@ fn window_start(log: &Log, newest: Timestamp, window_ms: u64) -> Result<Option<u
     Ok(start)
 }
 
-/// The entry of a frame; None of a command or a filler.
+/// Decodes the entry in a frame. Returns `None` for commands and fillers.
 pub(crate) fn entry_of(frame: &Frame) -> Result<Option<Entry<'_>>, ApplyError> {
     let FrameHeader { kind, count, position, .. } = frame.header;
     if kind != entry::KIND {
@@ -300,7 +300,7 @@ pub(crate) fn entry_of(frame: &Frame) -> Result<Option<Entry<'_>>, ApplyError> {
 fn machine_error(error: &ApplyError) -> MachineError {
     match error {
         ApplyError::UnknownKind { kind, .. } => {
-            MachineError::Newer { detail: format!("this program does not know its kind {kind}") }
+            MachineError::Newer { detail: format!("this binary does not support entry kind {kind}") }
         }
         ApplyError::Decode { source, .. } => undecodable(source),
         ApplyError::Invariant { detail, .. } => {
@@ -320,7 +320,7 @@ fn undecodable(error: &CodecError) -> MachineError {
     }
 }
 
-/// The log holds an entry that this version cannot use: the group does not open, the others do.
+/// Converts an error for an entry that this version cannot apply. Only this group fails to open.
 fn recover_error(error: &ApplyError) -> RecoveryError {
     let (ApplyError::UnknownKind { index, .. }
     | ApplyError::Decode { index, .. }
@@ -328,7 +328,7 @@ fn recover_error(error: &ApplyError) -> RecoveryError {
     RecoveryError::Entry { index: *index, source: machine_error(error) }
 }
 
-/// Offsets that the log holds and the failed group could not apply; none of a group that has not failed.
+/// Returns the offsets that are in the log but could not be applied, or `None` if the group has not failed.
 pub(crate) fn unapplied_offsets(group: &Group<Machine>) -> Option<Range<Offset>> {
     group.failure()?;
     Some(group.read(Machine::positions).high_watermark..Offset(group.log().bounds().next_offset))

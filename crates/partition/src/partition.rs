@@ -1,4 +1,4 @@
-//! The handle: one partition of this node as the rest of Fanfare sees it.
+//! The [`Partition`] handle, which is the public interface to a local replica.
 
 pub(crate) mod open;
 mod redrives;
@@ -29,27 +29,27 @@ use crate::{
     },
 };
 
-/// Longest wait of a shutdown for the entries in flight.
+/// How long shutdown waits for in-flight entries.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
 pub struct PartitionOptions {
-    /// Age of events from which they are removed, a whole segment at a time.
+    /// Age at which events are removed, one segment at a time.
     pub retention_ms: u64,
     /// Size of the log above which its oldest segments are removed.
     pub retention_bytes: u64,
     pub segment_bytes: u64,
-    /// Batches are collected into one entry up to this size; a larger batch is an entry alone.
+    /// Maximum size to which batches are combined. A larger batch gets its own entry.
     pub entry_bytes_max: u32,
     pub dedup_window_ms: u64,
     pub checkpoint_interval_ms: u64,
-    /// Limits of retained bytes; only of a stream whose bytes are counted.
+    /// Limits on retained bytes, if the stream has any.
     pub quota: Option<Quota>,
-    /// None finds records by their identities.
+    /// Indexes records by label. If `None`, they are indexed by id.
     pub labels: Option<LabelIndex>,
 }
 
-/// One partition of this node. Cheap to clone.
+/// A handle to this node's replica of a partition. Cheap to clone.
 #[derive(Clone)]
 pub struct Partition {
     id: PartitionId,
@@ -59,7 +59,7 @@ pub struct Partition {
 #[derive(Clone)]
 enum Backing {
     Open(Arc<OpenPartition>),
-    /// Its log is damaged: nothing was cut, and the partition takes nothing.
+    /// The log is damaged. It has not been truncated, and the partition rejects all requests.
     Unavailable(Arc<UnavailablePartition>),
 }
 
@@ -102,7 +102,7 @@ struct UnavailablePartition {
     detail: String,
     /// Damaged offsets; empty if they are unknown.
     offsets: Range<Offset>,
-    /// Its files are damaged, and other replicas hold what is lost.
+    /// True if the damage is limited to local files and other replicas have the lost data.
     is_replaceable: bool,
     role: watch::Sender<Role>,
     positions: watch::Sender<Positions>,
@@ -115,19 +115,19 @@ impl Partition {
         self.id
     }
 
-    /// Age at which events may leave the log, in milliseconds; none while the partition is unavailable.
+    /// Returns the retention period in milliseconds, or `None` if the partition is unavailable.
     #[must_use]
     pub fn retention_ms(&self) -> Option<u64> {
         self.open_backing().ok().map(|open| open.retention.age_ms)
     }
 
-    /// True if both are handles of one open replica: a partition that was closed and opened again is another one.
+    /// Returns true if both handles refer to the same open replica. Reopening a partition creates a different one.
     #[must_use]
     pub fn is_same_replica(&self, other: &Self) -> bool {
         self.role().same_channel(&other.role())
     }
 
-    /// Leadership of this partition on this node.
+    /// Subscribes to this replica's Raft role.
     #[must_use]
     pub fn role(&self) -> watch::Receiver<Role> {
         match &self.backing {
@@ -136,19 +136,20 @@ impl Partition {
         }
     }
 
-    /// The lease to look at right before each action of a leader. None if the partition is unavailable.
+    /// Returns the leader lease, or `None` if the partition is unavailable. Check it immediately before each action
+    /// that only the leader may take.
     #[must_use]
     pub fn lease(&self) -> Option<LeaderLease> {
         self.open_backing().ok().map(|open| open.group.lease())
     }
 
-    /// None if the partition is unavailable.
+    /// Returns the transport for sink lease requests, or `None` if the partition is unavailable.
     #[must_use]
     pub fn sink_leases(&self) -> Option<&SinkLeases> {
         self.open_backing().ok().map(|open| &open.sink_leases)
     }
 
-    /// Positions; they change once per run of applied entries.
+    /// Subscribes to the positions, which are updated after each batch of applied entries.
     #[must_use]
     pub fn positions(&self) -> watch::Receiver<Positions> {
         match &self.backing {
@@ -157,11 +158,11 @@ impl Partition {
         }
     }
 
-    /// Queues the batch, here or for the leader elsewhere; during an election it waits for up to 2 s. Batches of one calling
-    /// task are committed in call order while the leader stays. A batch larger than an entry is an entry alone.
+    /// Queues the batch, forwarding it if the leader is on another node. During an election, the batch waits for up to
+    /// 2 s. Batches from one task are committed in call order as long as the leader does not change.
     ///
     /// # Errors
-    /// If the batch is certainly not appended: overload, or a stopped or damaged partition.
+    /// If the partition is overloaded, stopped or damaged. The batch has not been appended.
     ///
     /// # Panics
     /// If the batch is empty.
@@ -169,8 +170,8 @@ impl Partition {
         self.append_queue()?.push(batch, None)
     }
 
-    /// As [`Self::append`], and never committed without the appends handed over earlier in `order`. An order is for one
-    /// partition.
+    /// Like [`Self::append`], but the batch is committed only if all earlier appends in `order` are. Use a separate
+    /// `order` for each partition.
     ///
     /// # Errors
     /// As [`Self::append`], or [`AppendError::EarlierFailed`].
@@ -200,7 +201,7 @@ impl Partition {
         self.open_backing().map(|open| &open.appends).map_err(damaged)
     }
 
-    /// Rises whenever a subscription was attached, changed or detached, as this replica has applied it.
+    /// Subscribes to a counter that increases whenever this replica applies an attach, filter change or detach.
     #[must_use]
     pub fn attachment_changes(&self) -> watch::Receiver<u64> {
         match &self.backing {
@@ -209,8 +210,8 @@ impl Partition {
         }
     }
 
-    /// Returns when this replica shows everything that was acknowledged before the call. False if no leader answers, or the
-    /// partition is unavailable.
+    /// Waits until this replica has applied everything that was acknowledged before the call. Returns false if no
+    /// leader responds or the partition is unavailable.
     pub async fn ensure_linearizable(&self) -> bool {
         match self.open_backing() {
             Ok(open) => open.group.ensure_linearizable().await.is_ok(),
@@ -218,10 +219,13 @@ impl Partition {
         }
     }
 
-    /// Reads committed batches of the filtered accounts from `from` on, in offset order, up to `bytes_max` of body but at
-    /// least one batch. A batch that begins below `from` is cut there. `next` is the offset to continue from; at the high
-    /// watermark the chunk is empty. With [`AccountFilter::Set`] a chunk may be empty below it, too. Sections of other
-    /// accounts are skipped cheaply; reads from disk run on blocking threads.
+    /// Reads committed batches for the selected accounts in offset order, starting at `from`.
+    ///
+    /// Returns up to `bytes_max` of body data, though the first batch may exceed it. A batch that starts before `from`
+    /// is sliced. Continue from the chunk's `next` offset. The chunk is empty at the high watermark, and with
+    /// [`AccountFilter::Set`] it may also be empty below it.
+    ///
+    /// Other accounts' sections are skipped cheaply. Disk reads run on blocking threads.
     ///
     /// # Errors
     /// If `from` is below the start of the log, or the log cannot be read there.
@@ -242,7 +246,7 @@ impl Partition {
         self.readable()?.reader.read_backwards(read).await
     }
 
-    /// The error of all later reads, if the log could not be opened or can no longer be applied.
+    /// Returns the error that reads will fail with, if the log could not be opened or can no longer be applied.
     #[must_use]
     pub fn damage(&self) -> Option<ReadError> {
         let open = match self.readable() {
@@ -273,18 +277,15 @@ impl Partition {
         is_damaged && group.members().voters.len() > 1 && group.others_answer().await
     }
 
-    /// The time that an event appended now would get: the clock of the append times, which ages are measured by. Zero of an
-    /// unavailable partition.
+    /// Returns the timestamp that an event appended now would get, or zero if the partition is unavailable. Use this
+    /// clock to compute event ages.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         let Ok(open) = self.open_backing() else { return Timestamp(0) };
         open.commands.append_clock.next(open.group.read(Machine::last_time))
     }
 
-    /// First offset appended at or after `time`, clamped to log start and high watermark.
-    ///
-    /// # Errors
-    /// If the log cannot be read.
+    /// Returns the first offset appended at or after `time`, clamped between the log start and the high watermark.
     pub async fn offset_at(&self, time: Timestamp) -> Result<Offset, ReadError> {
         self.readable()?.reader.offset_at(time).await
     }
@@ -295,11 +296,10 @@ impl Partition {
         Some(chunk.batches.first()?.events().next()?.append_time)
     }
 
-    /// First offset of what begins at `start`.
+    /// Resolves `start` to an offset.
     ///
     /// # Errors
-    /// If the offset that `start` names is no longer kept, or is neither written nor the next one, or the log cannot be
-    /// read.
+    /// If `start` specifies an offset below the log start or above the high watermark, or the log cannot be read.
     pub async fn offset_of(&self, start: &StartAt) -> Result<Offset, ReadError> {
         let positions = *self.readable()?.positions.borrow();
         match start {
@@ -313,19 +313,16 @@ impl Partition {
         }
     }
 
-    /// The newest event of the account with this identity hash in the log.
-    ///
-    /// # Errors
-    /// If the log cannot be read.
+    /// Returns the account's newest event with this id hash.
     pub async fn find(&self, account: AccountId, id: EventIdHash) -> Result<Option<StoredEvent>, ReadError> {
         self.readable()?.reader.find(account, id).await
     }
 
-    /// Attaches a subscription or changes its filter; see [`Attach`]. Returns when the command is applied.
+    /// Attaches a subscription or changes its filter, and waits until the command is applied. See [`Attach`].
     ///
     /// # Errors
-    /// If this node does not lead, an epoch above this one was attached before, the filter cannot be kept, or the start
-    /// is a time at which the log cannot be read.
+    /// If this node is not the leader, a higher epoch was already attached, a filter limit is exceeded, or the log
+    /// cannot be read to resolve the start time.
     pub async fn attach(&self, attach: Attach) -> Result<Attachment, CommandError> {
         let Attach { subscription, account, epoch, filter_revision, filter, start } = attach;
         let start = match start {
@@ -344,11 +341,11 @@ impl Partition {
         }
     }
 
-    /// Detaches a subscription; its pending events are settled as cancelled with this reason. Detaching one that is not
-    /// attached changes nothing.
+    /// Detaches a subscription and settles its pending events as cancelled with `reason`. Does nothing if the
+    /// subscription is not attached.
     ///
     /// # Errors
-    /// If this node does not lead, or a higher epoch is attached.
+    /// If this node is not the leader, or a higher epoch is attached.
     pub async fn detach(
         &self,
         subscription: SubscriptionId,
@@ -361,10 +358,10 @@ impl Partition {
         }
     }
 
-    /// Moves the frontier and cursors; see [`Advance`].
+    /// Advances the frontier and cursors. See [`Advance`].
     ///
     /// # Errors
-    /// If `term` is over, or the advance is refused: then nothing of it took effect.
+    /// If `term` has ended or the advance is rejected. A rejected advance has no effect.
     pub async fn advance(&self, term: u64, advance: Advance) -> Result<(), CommandError> {
         match self.command(Some(term), &Command::Advance { term, advance }).await? {
             Reply::Advanced(result) => result.map_err(CommandError::Refused),
@@ -375,8 +372,8 @@ impl Partition {
     /// Moves the start of the log to the end of the last entry that ends at or below `to`. Returns the new start.
     ///
     /// # Errors
-    /// [`Refusal::Unsettled`] while any subscription has something unsettled below; [`Refusal::Position`] above the
-    /// high watermark.
+    /// [`Refusal::Unsettled`] if a subscription has unsettled events below the new start, or [`Refusal::Position`] if
+    /// `to` is above the high watermark.
     pub async fn trim(&self, term: u64, to: Offset) -> Result<Offset, CommandError> {
         let open = self.open_backing().map_err(|_| self.stopped())?;
         let Positions { log_start, high_watermark, .. } = open.group.read(Machine::positions);
@@ -397,9 +394,11 @@ impl Partition {
         }
     }
 
-    /// The log start that retention asks for (an entry's end at a segment border); None if nothing is due. Events below it
-    /// must be settled before the trim. Events from `protected` on stay as long as they are not too old and the log is
-    /// less than a quarter over its size; while they hold back the trim, accounts over their share are refused.
+    /// Returns the segment boundary to which the retention policy would trim the log, or `None` if no trim is due.
+    ///
+    /// Events below that offset must be settled before trimming. Events from `protected` onwards are kept until they
+    /// expire or the log exceeds its size limit by 25%. While they block the trim, appends from accounts that exceed
+    /// their share are rejected.
     #[must_use]
     pub fn decide_trim(&self, protected: Option<Offset>) -> Option<Offset> {
         self.open_backing().ok()?.decide_trim(protected)
@@ -419,19 +418,19 @@ impl Partition {
         segments.iter().map(|segment| segment.bytes).sum()
     }
 
-    /// The account's events take more than its share of the log, if there are shares.
+    /// Returns true if the stream has per-account shares and the account exceeds its share.
     #[must_use]
     pub fn is_over_share(&self, account: AccountId) -> bool {
         self.open_backing().is_ok_and(|open| open.is_over_share(account))
     }
 
-    /// Length of the dedup window in milliseconds, if memory is too small for the configured one.
+    /// Returns the dedup window's length in milliseconds if a lack of memory has made it shorter than configured.
     #[must_use]
     pub fn dedup_shortened_ms(&self) -> Option<u64> {
         self.open_backing().ok()?.group.read(|machine| machine.dedup().shortened_ms())
     }
 
-    /// The state that delivery begins from when it takes over; empty of an unavailable partition.
+    /// Returns the state from which a new leader resumes delivery. It is empty if the partition is unavailable.
     #[must_use]
     pub fn delivery_state(&self) -> DeliveryState {
         self.open_backing()
@@ -444,7 +443,8 @@ impl Partition {
         self.open_backing().ok()?.group.read(|machine| machine.state().attachment(subscription))
     }
 
-    /// Counters of an attached subscription and its cursor of the same moment; no cursor if nothing is pending.
+    /// Returns a consistent snapshot of an attached subscription's counters and cursor. There is no cursor if nothing
+    /// is pending.
     #[must_use]
     pub fn progress(&self, subscription: SubscriptionId) -> Option<(Counters, Option<CursorRecord>)> {
         self.open_backing().ok()?.group.read(|machine| machine.state().progress(subscription))
@@ -465,14 +465,14 @@ impl Partition {
         open.group.read(|machine| machine.state().detached(account))
     }
 
-    /// The replicas of this partition's group; empty of an unavailable partition.
+    /// Returns the Raft group's membership. It is empty if the partition is unavailable.
     #[must_use]
     pub fn members(&self) -> GroupMembership {
         self.open_backing().map(|open| open.group.members()).unwrap_or_default()
     }
 
-    /// Takes the next step on the way to exactly the `wanted` members, if this replica leads; see
-    /// [`Group::change_members`]. True if this replica sees nothing left to do.
+    /// If this replica is the leader, performs the next step towards the `wanted` membership. Returns true if this
+    /// replica has nothing left to do. See [`Group::change_members`].
     pub async fn change_members(&self, wanted: &[Member], may_vote: bool) -> bool {
         match self.open_backing() {
             Ok(open) => open.group.change_members(wanted, may_vote).await,
@@ -480,18 +480,18 @@ impl Partition {
         }
     }
 
-    /// Gives the leadership to another replica, if this one leads and there is another; to one of `avoided` only if no other
-    /// answers. Appends wait meanwhile.
+    /// If this replica is the leader, transfers leadership to another one. Chooses a replica in `avoided` only if no
+    /// other responds. Appends wait during the transfer.
     pub async fn hand_over(&self, avoided: &BTreeSet<ReplicaId>) {
         if let Ok(open) = self.open_backing() {
             open.group.hand_over(avoided).await;
         }
     }
 
-    /// Gives the leadership to replica `to`, whichever replica has it now. Appends wait meanwhile.
+    /// Asks the current leader to transfer leadership to replica `to`. Appends wait during the transfer.
     ///
     /// # Errors
-    /// If no leader is known or answers, or `to` cannot take over at once.
+    /// If the leader is unknown or does not respond, or `to` cannot take over immediately.
     pub async fn transfer_leadership(&self, to: ReplicaId) -> Result<(), LeadershipError> {
         let open = self.open_backing().map_err(|_| LeadershipError::NotLeader)?;
         let role = *self.role().borrow();
@@ -501,12 +501,12 @@ impl Partition {
         }
     }
 
-    /// Refuses further appends, resolves those in flight, writes a checkpoint and stops the group.
+    /// Rejects new appends, waits for those in flight, writes a checkpoint and stops the group.
     pub async fn shutdown(&self) {
         let Ok(open) = self.open_backing() else { return };
         open.appends.stop.cancel();
         if timeout(STOP_TIMEOUT, open.writer_finished.cancelled()).await.is_err() {
-            tracing::error!(partition = %self.id, "entries in flight did not resolve in time; their outcome is unknown");
+            tracing::error!(partition = %self.id, "timed out waiting for in-flight entries; their outcome is unknown");
         }
         open.group.shutdown().await;
     }
@@ -537,10 +537,9 @@ impl Partition {
     }
 }
 
-/// # Panics
-/// Always: the state machine answers each command with the reply of its kind, in this process.
+/// Panics. The local state machine always returns the reply variant that matches the command.
 fn unreachable_reply(reply: &Reply) -> ! {
-    panic!("invariant violation: a command was answered with the reply of another kind: {reply:?}")
+    panic!("invariant violation: the reply does not match the command: {reply:?}")
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! Repair of a damaged partition: a report of the damage, and its acceptance by the operator.
+//! Offline repair of a damaged partition: reports the damage and lets the operator accept the loss.
 //!
-//! In the place of a lost entry stands a filler ([`crate::format::filler`]); the damaged files are kept in the quarantine.
+//! Each lost entry is replaced by a filler ([`crate::format::filler`]). The damaged files are quarantined.
 
 use std::{ops::Range, path::PathBuf};
 
@@ -10,23 +10,23 @@ use fanfare_raft::{GroupDamage, GroupId, Repair, RepairError};
 
 use crate::{format::filler, state::PartitionState};
 
-/// The damage of a partition, and the events that stay readable.
+/// A report of what is damaged in a partition and what remains readable.
 #[derive(Clone, Debug)]
 pub struct DamageReport {
     pub ranges: Vec<DamagedRange>,
-    /// The reason why subscriptions and their progress are gone; None if they are intact.
+    /// Why the subscriptions and their progress were lost, or `None` if they are intact.
     pub state_loss: Option<String>,
-    /// True if the partition does not open as it is, even if nothing else is reported: a repair was interrupted, or the
-    /// damaged part holds no entry.
+    /// True if the partition needs repair before it can open, even if nothing else is reported. This happens when a
+    /// repair was interrupted or the damaged region contains no entries.
     pub unfinished: bool,
     /// Number of events that stay readable.
     pub kept_events: u64,
-    /// Offset of the next event. Every lower offset is, or was, another event's.
+    /// The offset of the next event. All lower offsets have been used.
     pub next_offset: Offset,
-    /// Directory that keeps the damaged files as they are.
+    /// The directory in which the damaged files are preserved.
     pub quarantine: PathBuf,
-    /// Replicas that the partition has had, if there were others than this one: they hold what is lost here, so the
-    /// replica is replaced and its loss is never accepted.
+    /// Describes the group's members if it has had other replicas. They have the lost data, so this replica must be
+    /// replaced instead of accepting the loss.
     pub members: Option<String>,
 }
 
@@ -75,11 +75,12 @@ pub fn survey_damage(store: &Store, id: PartitionId) -> Result<DamageReport, Rep
     survey.map(DamageReport::new)
 }
 
-/// Gives up the events that [`survey_damage`] reports, of a partition that is not open. Deletes nothing: the damaged
-/// files are kept in the quarantine. Durable at return; to be repeated after an error. Blocking.
+/// Discards the events that [`survey_damage`] reports as lost. The partition must not be open. Blocking.
+///
+/// The damaged files are quarantined, not deleted. The repair is durable on return. After an error, run it again.
 ///
 /// # Errors
-/// If the partition has had another replica, which then holds what is lost here, or a file cannot be read or written.
+/// If the partition has had other replicas, which have the lost data, or a file cannot be read or written.
 pub fn accept_loss(store: &Store, id: PartitionId) -> Result<DamageReport, RepairError> {
     // State derived from the log is rebuilt at the next start.
     let empty_state = |anchor| PartitionState::empty_at(anchor, id.stream).checkpoint();

@@ -1,40 +1,40 @@
-//! The log start that retention asks for: whole segments, by age and by size, never inside the dedup window.
+//! Decides how far to trim the log. Removes whole segments by age and size, and never trims into the dedup window.
 
 use fanfare_log::SegmentSpan;
 use fanfare_model::{Offset, Timestamp};
 
-/// Age and size up to which events are kept.
+/// The age and size limits of a log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RetentionPolicy {
     pub(crate) age_ms: u64,
-    /// Size above which events leave, unless they are protected. A quarter more, and none is protected.
+    /// Size above which unprotected events are removed. Protected events are removed once it is exceeded by 25%.
     pub(crate) bytes_max: u64,
 }
 
-/// Events that stay.
+/// Events that the policy must keep.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct KeptEvents {
-    /// From here on for the dedup window.
+    /// The first offset in the dedup window.
     pub(crate) dedup: Option<Offset>,
-    /// From here on because others than those that take too much room still need them.
+    /// The first offset still needed by accounts that are within their share.
     pub(crate) protected: Option<Offset>,
 }
 
 impl RetentionPolicy {
-    /// Upper bound of the bytes kept: the age bounds them further.
+    /// Returns the size at which protected events are also removed.
     pub(crate) fn bytes_limit(self) -> u64 {
         self.bytes_max.saturating_add(self.bytes_max / 4)
     }
 
-    /// Bytes of events that may be appended to `segments` before the next decision: half of the room, since the log adds
-    /// bytes of its own, or half of the protecting quarter.
+    /// Returns how many event bytes may be appended before the next trim decision. This is half of the free space or
+    /// half of the 25% headroom, whichever is larger. The other half allows for log overhead.
     pub(crate) fn credit_bytes(self, segments: &[SegmentSpan]) -> u64 {
         let room = self.bytes_max.saturating_sub(segments.iter().map(|segment| segment.bytes).sum());
         room.max(self.bytes_max / 4) / 2
     }
 
-    /// The end of the newest sealed segment (`segments` are oldest first) that is too old, or that must go so that the
-    /// rest fits. None if nothing above `log_start` is due.
+    /// Returns the end of the newest sealed segment that has expired or must be removed to meet the size limit, or
+    /// `None` if that is not above `log_start`. `segments` must be sorted oldest first.
     pub(crate) fn target(
         self,
         segments: &[SegmentSpan],
@@ -63,7 +63,7 @@ impl RetentionPolicy {
 mod tests {
     use super::*;
 
-    /// Sealed segments of 10 events and 100 bytes each, the newest event of each at these times, and an active one.
+    /// Builds sealed segments of 10 events and 100 bytes whose newest events have these times, plus an active segment.
     fn segments(times: &[u64]) -> Vec<SegmentSpan> {
         let span = |at: u64, time_ms_max, sealed| SegmentSpan {
             first_index: at * 10,
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn protected_events_stay_beyond_the_size_and_neither_beyond_the_age_nor_a_quarter_more() {
+    fn protected_events_are_kept_until_expired_or_25_percent_over_size() {
         let cases = [
             (400, 1_000, 0, None, "all is protected, and 500 are a quarter more"),
             (400, 1_000, 10, Some(10), "events that are not protected leave"),

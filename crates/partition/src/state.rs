@@ -1,13 +1,16 @@
-//! The partition's state machine: the result of the committed entries, applied in order.
+//! The partition's replicated state, which results from applying the committed entries in order.
 //!
-//! Pure: no clock, no IO, no randomness; time arrives in the entry. State is of two kinds that never mix. *Derived* state
-//! is a function of the retained log and is updated by every applied entry; *accumulated* state comes from a checkpoint
-//! and changes only above it. Invariants, checked at every apply:
-//! - entries are dense: `base offset = previous base + previous count`, `index` ascends, time never falls;
-//! - `log_start <= frontier <= high_watermark`;
-//! - for every subscription `matched = delivered + dead-lettered + expired + cancelled + pending`.
+//! The state is deterministic. It uses no clock, I/O or randomness, and takes timestamps from the entries. It has two
+//! separate parts. *Derived* state is a function of the retained log and is updated by every applied entry.
+//! *Accumulated* state is restored from a checkpoint and is changed only by entries after that checkpoint.
 //!
-//! A broken invariant is an error that names the entry, never a panic of the state.
+//! Invariants:
+//! - Offsets are dense (`base offset = previous base + previous count`), indexes increase, and time never decreases.
+//! - `log_start <= frontier <= high_watermark`.
+//! - For every subscription, `matched = delivered + dead-lettered + expired + cancelled + pending`.
+//!
+//! They are enforced as each entry is applied. A violation returns an error that identifies the entry, and never
+//! panics.
 //!
 //! A [`command`] changes the accumulated state. [`cursor`] and [`redrive`] define the types that commands carry, the
 //! ledgers apply them, and [`checkpoint`] persists the result.
@@ -53,7 +56,7 @@ use crate::{
     },
 };
 
-/// Newest entries whose index is kept in memory for readers at the tail.
+/// Number of recent entries whose log index is kept in memory for readers at the tail.
 const RECENT_ENTRIES_MAX: usize = 4_096;
 
 pub(crate) struct PartitionState {
@@ -61,7 +64,7 @@ pub(crate) struct PartitionState {
     log_start: Offset,
     anchor: Option<Anchor>,
     frontier: Offset,
-    /// Boxed, because a tree that is filled in order has half of its places free.
+    /// Boxed, because a B-tree that is filled in key order leaves half of its slots empty.
     ledgers: BTreeMap<SubscriptionId, Box<SubscriptionLedger>>,
     /// Keys of the ledgers with more than one filter.
     several_filters: BTreeSet<SubscriptionId>,
@@ -70,13 +73,13 @@ pub(crate) struct PartitionState {
     redrives: Redrives,
 }
 
-/// A function of the retained log.
+/// State that can be rebuilt from the retained log.
 struct Derived {
     next_offset: Offset,
-    /// Time of the newest entry; the next entry's time is not smaller.
+    /// Timestamp of the newest entry, and the lower bound for the next one.
     last_time: Timestamp,
     last_index: u64,
-    /// The newest entries with offsets, ascending.
+    /// The most recent entries that have offsets, oldest first.
     recent: VecDeque<RecentEntry>,
 }
 
@@ -95,15 +98,15 @@ pub(crate) enum Reply {
     Advanced(Result<(), Refusal>),
     /// The new start of the log.
     Trimmed(Result<Offset, Refusal>),
-    /// The redrive, started or cancelled.
+    /// The redrive that was started or cancelled.
     Redrive(Result<Redrive, Refusal>),
     RedriveAdvanced(Result<(), Refusal>),
-    /// A command at or below the state index: the checkpoint holds its effect.
+    /// The command's effect is already included in the checkpoint.
     Replayed,
 }
 
 impl Reply {
-    /// The reason why the command changed nothing, if it did not.
+    /// Returns the reason if the command was rejected.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         match self {
             Self::Appended | Self::Replayed => None,
@@ -117,10 +120,10 @@ impl Reply {
     }
 }
 
-/// A committed entry that this version cannot apply. Repeating cannot help: the entry passed the log's checksums.
+/// A committed entry that this version cannot apply. The entry passed the log's checksums, so retrying cannot help.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ApplyError {
-    #[error("entry {index} is of kind {kind}, which this version does not know")]
+    #[error("entry {index} has kind {kind}, which this version does not support")]
     UnknownKind { index: u64, kind: u8 },
     #[error("entry {index} cannot be decoded: {source}")]
     Decode {
@@ -147,17 +150,17 @@ impl PartitionState {
         }
     }
 
-    /// The state of a log that begins at `anchor`, with nothing attached.
+    /// Creates the state for a log that starts at `anchor` and has no subscriptions.
     pub(crate) fn empty_at(anchor: Anchor, stream: Stream) -> Self {
         let start = Offset(anchor.next_offset);
         let anchor = (anchor.position.index > 0).then_some(anchor);
         Self { log_start: start, frontier: start, anchor, ..Self::new(stream) }
     }
 
-    /// `entry` is the frame's, if the frame holds one.
+    /// Applies a frame. `entry` is the frame's decoded entry, if it has one.
     ///
     /// # Errors
-    /// If this version cannot apply the entry. The state is then of no further use.
+    /// If this version cannot apply the frame. No further frames may be applied after that.
     pub(crate) fn apply_decoded(
         &mut self,
         frame: &Frame,
@@ -167,7 +170,7 @@ impl PartitionState {
         let header = &frame.header;
         let index = header.position.index;
         self.check_follows(header)?;
-        // Everything is decoded before anything changes: a state that refuses an entry is still read.
+        // Decode before changing anything, because the state is still read after an error.
         let content = FrameContent::decode(frame)?;
         self.observe(header);
         let reply = match (content, mode) {
@@ -187,18 +190,18 @@ impl PartitionState {
         Ok(reply)
     }
 
-    /// Refuses a frame that does not follow the newest observed one.
+    /// Checks that a frame directly follows the last observed one.
     fn check_follows(&self, header: &FrameHeader) -> Result<(), ApplyError> {
         let derived = &self.derived;
         let index = header.position.index;
-        // Blanks and changes of membership take an index and are not applied, so indexes may skip.
+        // Indexes may skip, because Raft's blank and membership entries are not applied here.
         if derived.last_index > 0 && index <= derived.last_index {
             let detail = format!("it follows entry {}", derived.last_index);
             return Err(ApplyError::Invariant { index, detail });
         }
         if Offset(header.base_offset) != derived.next_offset {
             let detail = format!(
-                "its offsets begin at {}, the next one is {}",
+                "it starts at offset {}, but the next offset is {}",
                 header.base_offset, derived.next_offset
             );
             return Err(ApplyError::Invariant { index, detail });
@@ -233,7 +236,7 @@ impl PartitionState {
             .push_back(RecentEntry { base: Offset(header.base_offset), index: header.position.index });
     }
 
-    /// Resets derived state to the start of the retained log: the next frame begins at `next_offset`, above
+    /// Resets the derived state so that the next frame must start at `next_offset` and have an index above
     /// `last_index`.
     pub(crate) fn reset_derived(&mut self, next_offset: Offset, last_index: u64) {
         let last_time = self.derived.last_time;
@@ -250,7 +253,8 @@ impl PartitionState {
                     epoch,
                     from,
                     filters: Arc::from([AttachedFilter { from, revision: filter_revision, filter }]),
-                    // `next_offset` and not the frontier decides: an advance already proposed may pass over `from`.
+                    // Compare with `next_offset`, not the frontier: an advance that is already proposed may move past
+                    // `from`.
                     matched_to: (from < self.derived.next_offset).then_some(from),
                 };
                 Reply::Attached(self.attach(attachment))
@@ -258,8 +262,8 @@ impl PartitionState {
             Command::Detach { subscription, epoch, reason } => {
                 Reply::Detached(self.detach(subscription, epoch, reason, Timestamp(header.time_ms)))
             }
-            // A command proposed in an earlier term may be re-proposed by no one, but it may arrive late: the state it
-            // was computed from is that of another leader.
+            // Commands from an earlier term are never proposed again, but one may arrive late. Reject it, because it
+            // was computed from a previous leader's state.
             Command::Advance { term, .. } if term != header.position.term => {
                 Reply::Advanced(Err(Refusal::Term))
             }
@@ -272,7 +276,7 @@ impl PartitionState {
         }
     }
 
-    /// First offset of an attachment with this start.
+    /// Returns the first offset of an attachment that begins at `start`.
     fn resolve(&self, start: Start) -> Offset {
         match start {
             Start::Next => self.derived.next_offset,
@@ -338,7 +342,7 @@ impl PartitionState {
                 return Err(Refusal::Accounting);
             }
         }
-        // Applied whole or refused whole: nothing changes before every cursor is checked.
+        // The advance is atomic: nothing changes until every cursor has been validated.
         self.frontier = advance.frontier;
         for (cursor, checked) in advance.cursors.into_iter().zip(checked) {
             if let Some(ledger) = self.ledgers.get_mut(&cursor.subscription) {
@@ -356,12 +360,13 @@ impl PartitionState {
         if to == self.log_start {
             return Ok(to);
         }
-        // An unsettled event below `to` would be lost for its subscription.
+        // Trimming an unsettled event would lose it for its subscription.
         let unsettled = self.ledgers.values().any(|ledger| ledger.unsettled_from(self.frontier) < to);
         if unsettled && !planted(Bug::TrimOverUnsettled) {
             return Err(Refusal::Unsettled);
         }
-        // Below `to` every event is settled for everybody, so the frontier passes over what nobody was attached to.
+        // Every subscription has settled everything below `to`, so the frontier can skip events that had no
+        // subscribers.
         self.log_start = to;
         self.frontier = self.frontier.max(to);
         self.retained.trim(to);
@@ -386,7 +391,7 @@ impl Derived {
     }
 }
 
-/// Reads between two applied entries.
+/// Accessors, which are called between applied entries.
 impl PartitionState {
     pub(crate) fn positions(&self) -> Positions {
         let high_watermark = self.derived.next_offset;
@@ -406,12 +411,12 @@ impl PartitionState {
         self.derived.last_index
     }
 
-    /// Bytes retained of the account and of the stream.
+    /// Returns the retained bytes of the account and of the whole stream.
     pub(crate) fn usage(&self, account: AccountId) -> Usage {
         self.retained.usage(account)
     }
 
-    /// Index of the entry that holds `offset`, if the entry is one of the newest.
+    /// Returns the index of the entry that contains `offset`, if it is a recent entry.
     pub(crate) fn recent_index(&self, offset: Offset) -> Option<u64> {
         let recent = &self.derived.recent;
         let after = recent.partition_point(|entry| entry.base <= offset);
@@ -431,7 +436,7 @@ impl PartitionState {
         self.ledgers.get(&subscription).map(|ledger| ledger.attachment.clone())
     }
 
-    /// Counters of an attached or lately detached subscription of the account.
+    /// Returns the counters of an attached or recently detached subscription.
     pub(crate) fn counters(
         &self,
         account: AccountId,
@@ -444,7 +449,7 @@ impl PartitionState {
         is_own.then(|| SubscriptionCounters { counters: ledger.counters.clone(), detach_time: None })
     }
 
-    /// Subscriptions of the account whose final counters are kept.
+    /// Returns the account's detached subscriptions that still have counters.
     pub(crate) fn detached(&self, account: AccountId) -> Vec<SubscriptionId> {
         self.detached.of_account(account).collect()
     }
@@ -456,12 +461,12 @@ impl PartitionState {
     }
 }
 
-/// Refuses an entry that takes more offsets than there are above its first: a snapshot may have anchored the log there.
+/// Rejects an entry whose offset range overflows. A snapshot can anchor the log arbitrarily close to the limit.
 pub(crate) fn check_offsets(header: &FrameHeader) -> Result<(), ApplyError> {
     if header.has_offsets() {
         return Ok(());
     }
-    let detail = format!("it takes {} offsets from {} on", header.count, header.base_offset);
+    let detail = format!("its {} offsets starting at {} overflow", header.count, header.base_offset);
     Err(ApplyError::Invariant { index: header.position.index, detail })
 }
 

@@ -1,4 +1,4 @@
-//! Admission by bytes: the limit of what may queue for one partition, and the advice to a refused producer.
+//! Admission control: limits the bytes queued for one partition and computes the retry delay for rejected producers.
 
 use std::sync::{
     Arc,
@@ -10,22 +10,22 @@ use tokio::time::Instant;
 
 use crate::budgets::BudgetShare;
 
-/// Bounds of the advised wait.
+/// Bounds of the suggested retry delay.
 const RETRY_AFTER_MS_MIN: u64 = 5;
 const RETRY_AFTER_MS_MAX: u64 = 1_000;
-/// The moving average weighs a new measurement as one in this many.
+/// A new sample has a weight of `1 / RATE_WEIGHT` in the moving average.
 const RATE_WEIGHT: u64 = 8;
 
-/// Counts the bytes that were taken and not answered yet.
+/// Tracks the bytes of appends that have been accepted but have not completed.
 pub(crate) struct Admission {
     budget: Arc<BudgetShare>,
     queued_bytes: AtomicU64,
-    /// Bytes per millisecond that were committed lately; 0 before the first commit.
+    /// Moving average of the commit rate in bytes per millisecond, or 0 before the first commit.
     commit_rate: AtomicU64,
     last_commit: Mutex<Option<Instant>>,
 }
 
-/// Queued bytes, given back when it is dropped.
+/// A reservation of queue capacity, released on drop.
 pub(crate) struct AdmissionPermit {
     admission: Arc<Admission>,
     bytes: u64,
@@ -43,8 +43,7 @@ impl Admission {
         Self { budget, queued_bytes, commit_rate, last_commit: Mutex::new(None) }
     }
 
-    /// Takes `bytes` if they fit into the budget, or if nothing else is queued: a batch larger than the budget is
-    /// admitted alone.
+    /// Reserves `bytes` if they fit in the budget. An empty queue admits any batch, even one that exceeds the budget.
     pub(crate) fn admit(self: &Arc<Self>, bytes: u64) -> Result<AdmissionPermit, Overloaded> {
         let bytes_max = self.budget.queue_bytes();
         let fits = |queued: u64| {
@@ -58,7 +57,7 @@ impl Admission {
         }
     }
 
-    /// Advises the time in which half of the queued bytes commit at the present rate.
+    /// Returns a rejection whose retry delay is the time needed to commit half the queue at the current rate.
     pub(crate) fn overloaded(&self) -> Overloaded {
         let half = self.queued_bytes.load(Ordering::Relaxed) / 2;
         let wait_ms =
@@ -84,7 +83,7 @@ impl Admission {
 impl Drop for AdmissionPermit {
     fn drop(&mut self) {
         let before = self.admission.queued_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-        debug_assert!(before >= self.bytes, "invariant violation: more bytes are given back than were taken");
+        debug_assert!(before >= self.bytes, "invariant violation: released more bytes than were reserved");
     }
 }
 
@@ -101,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_admitted_up_to_the_limit_and_given_back() {
+    fn admits_bytes_up_to_the_limit_and_releases_them() {
         let admission = admission(100);
         let first = admission.admit(60).unwrap();
         let second = admission.admit(40).unwrap();
@@ -124,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn advised_wait_follows_the_rate_within_bounds() {
+    fn retry_delay_follows_commit_rate_within_bounds() {
         let admission = admission(1_000_000);
         let _waiting = admission.admit(1_000_000).unwrap();
         assert_eq!(admission.overloaded(), Overloaded { retry_after_ms: 1_000 });

@@ -1,9 +1,12 @@
-//! The time that goes into entries and that ages are measured by. A jump of the wall clock moves neither.
+//! The clock that timestamps entries and measures event age. Protects both against wall clock jumps.
 //!
-//! While this replica leads, time advances with the monotonic clock and follows the wall clock by small steps only: after a
-//! larger jump it stays apart from the wall clock, and says so, until both agree again or another replica leads. A
-//! start and a new leadership take the wall clock as it is. How long the node was down cannot be told from a jump, so that
-//! time counts towards no age until the node has run for as long as that age; nor does a jump between two leaderships.
+//! While this replica is the leader, time advances with the monotonic clock and tracks the wall clock only in small
+//! steps. After a larger jump, it logs a warning and diverges from the wall clock until the two agree again or
+//! leadership changes.
+//!
+//! The clock is reset to the wall clock at startup and whenever this replica becomes leader. A long downtime is
+//! indistinguishable from a forward jump, so the gap does not count towards an age limit until the node has been
+//! running for that long. The same applies to a jump between two terms as leader.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -16,45 +19,45 @@ use fanfare_raft::Role;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// Largest step by which time follows the wall clock at once, and the difference that is no jump.
+/// The largest wall clock adjustment that is followed. A larger difference counts as a jump.
 const STEP_MS_MAX: u64 = 60_000;
-/// A step that was taken may be taken again after so many times its length.
+/// The allowance for forward steps refills by 1 ms for every `STEP_PAUSE` ms that elapse.
 const STEP_PAUSE: u64 = 10;
-/// Interval between two looks at the wall clock.
-const LOOK: Duration = Duration::from_millis(100);
-/// A node may have been down for so long; what is beyond may be a jump.
-const DOWN_MS_BELIEVED: u64 = 3_600_000;
+/// Minimum interval between wall clock checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Downtime up to this length is assumed to be real. Any excess may be a clock jump.
+const TRUSTED_DOWNTIME_MS: u64 = 3_600_000;
 
 pub(crate) struct AppendClock {
     partition: PartitionId,
     environment: Environment,
     role: watch::Receiver<Role>,
     steady: Mutex<SteadyTime>,
-    /// Milliseconds of the newest time given out in this leadership.
+    /// The latest timestamp issued in the current term, in milliseconds.
     last_ms: AtomicU64,
 }
 
-/// Time at a moment of the monotonic clock.
+/// A timestamp paired with a reading of the monotonic clock.
 struct SteadyTime {
     time_ms: u64,
     at: Duration,
     step_ms_left: u64,
-    is_apart: bool,
-    /// Term of the leadership that it belongs to; none before the first one.
+    has_diverged: bool,
+    /// The term in which this replica was last elected, if any.
     term: Option<u64>,
     unexplained: UnexplainedTime,
 }
 
-/// Time that may have passed, or may have been a jump of the wall clock.
+/// A gap that may be either elapsed time or a wall clock jump.
 #[derive(Clone, Copy)]
 struct UnexplainedTime {
     ms: u64,
-    /// Whatever was there by then has this age at least.
+    /// Monotonic time at which the gap was detected. Events that existed then have aged at least by the time since.
     since: Duration,
 }
 
 impl AppendClock {
-    /// The clock of a replica with this `role`, whose newest entry is of the time `newest`, zero if it has none.
+    /// Creates the clock. `newest` is the timestamp of the replica's newest entry, or zero if the log is empty.
     pub(crate) fn new(
         partition: PartitionId,
         environment: Environment,
@@ -63,34 +66,35 @@ impl AppendClock {
     ) -> Self {
         let (started, time_ms) = (environment.clock().monotonic(), environment.clock().unix_ms());
         let down_ms = if newest == Timestamp(0) { 0 } else { Timestamp(time_ms).millis_since(newest) };
-        let unexplained_ms = down_ms.saturating_sub(DOWN_MS_BELIEVED);
+        let unexplained_ms = down_ms.saturating_sub(TRUSTED_DOWNTIME_MS);
         if unexplained_ms > 0 {
             tracing::info!(
                 %partition, down_ms,
-                "the newest entry is old, or the clock was set; until the node has run for the retention, that time counts towards no event's age"
+                "the newest entry is old or the clock has changed; the gap will not count towards event age until the node has run for the retention period"
             );
         }
         let steady = SteadyTime {
             time_ms,
             at: started,
             step_ms_left: STEP_MS_MAX,
-            is_apart: false,
+            has_diverged: false,
             term: None,
             unexplained: UnexplainedTime { ms: unexplained_ms, since: started },
         };
         Self { partition, environment, role, steady: Mutex::new(steady), last_ms: AtomicU64::new(0) }
     }
 
-    /// A time for the next entry: at or after `previous`, the newest applied entry's, and every time given out before.
+    /// Returns the timestamp for the next entry. It is never earlier than `previous` (the timestamp of the last applied
+    /// entry) or any timestamp already issued in this term.
     ///
-    /// The wall clock may go back by a small step, and the previous leader's clock may be ahead of this one: the log's
-    /// index by time and the dedup window rely on times that never fall.
+    /// The log's time index and the dedup window require non-decreasing timestamps, but the wall clock may step back
+    /// and the previous leader's clock may have been ahead.
     pub(crate) fn next(&self, previous: Timestamp) -> Timestamp {
         let now_ms = self.now().max(previous).0;
         Timestamp(self.last_ms.fetch_max(now_ms, Ordering::Relaxed).max(now_ms))
     }
 
-    /// The time at which events of an age of `age_ms` are to go: behind the present by what may have been a jump.
+    /// Returns the time to use when checking an age limit of `age_ms`: the current time minus any suspected jump.
     pub(crate) fn now_for_age(&self, age_ms: u64) -> Timestamp {
         if planted(Bug::AgeByWallClock) {
             return Timestamp(self.environment.clock().unix_ms());
@@ -111,39 +115,39 @@ impl AppendClock {
         let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         if term.is_some() && term != steady.term {
             steady.term = term;
-            steady.begin_anew(elapsed_ms, clock.unix_ms());
-            // The entries of all earlier terms are applied, so the newest one bounds the next times.
+            steady.reset(elapsed_ms, clock.unix_ms());
+            // All entries from earlier terms have been applied, so `previous` is a sufficient lower bound.
             self.last_ms.store(0, Ordering::Relaxed);
             return Timestamp(steady.time_ms);
         }
-        if elapsed < LOOK {
+        if elapsed < CHECK_INTERVAL {
             return Timestamp(steady.time_ms.saturating_add(elapsed_ms));
         }
-        let was_apart = steady.is_apart;
+        let had_diverged = steady.has_diverged;
         steady.follow(elapsed_ms, clock.unix_ms());
-        if steady.is_apart != was_apart {
-            self.tell(&steady, clock.unix_ms());
+        if steady.has_diverged != had_diverged {
+            self.log_divergence(&steady, clock.unix_ms());
         }
         Timestamp(steady.time_ms)
     }
 
-    fn tell(&self, steady: &SteadyTime, wall_ms: u64) {
+    fn log_divergence(&self, steady: &SteadyTime, wall_ms: u64) {
         let (partition, time_ms) = (self.partition, steady.time_ms);
-        if steady.is_apart {
+        if steady.has_diverged {
             tracing::warn!(
                 %partition, time_ms, wall_ms,
-                "the wall clock jumped; the time of events goes on as before, until the clock is right again or another leader takes over"
+                "the wall clock jumped; event timestamps will ignore the jump until the clock is corrected or the leader changes"
             );
         } else {
-            tracing::info!(%partition, time_ms, "the wall clock agrees with the time of events again");
+            tracing::info!(%partition, time_ms, "event timestamps match the wall clock again");
         }
     }
 }
 
 impl SteadyTime {
-    /// Takes the wall clock as it is. Other leaders may have given entries their time meanwhile, and the clocks of the
-    /// cluster are known now, which they may not have been at the start.
-    fn begin_anew(&mut self, elapsed_ms: u64, wall_ms: u64) {
+    /// Resets to the wall clock. Other leaders may have timestamped entries in the meantime, and the other nodes'
+    /// clocks, which may have been unavailable at startup, are available now.
+    fn reset(&mut self, elapsed_ms: u64, wall_ms: u64) {
         let expected_ms = self.time_ms.saturating_add(elapsed_ms);
         self.at += Duration::from_millis(elapsed_ms);
         let ahead_ms = wall_ms.saturating_sub(expected_ms);
@@ -152,19 +156,19 @@ impl SteadyTime {
             self.unexplained = UnexplainedTime { ms, since: self.at };
         }
         self.unexplained.ms = self.unexplained.ms.saturating_sub(expected_ms.saturating_sub(wall_ms));
-        (self.time_ms, self.step_ms_left, self.is_apart) = (wall_ms, STEP_MS_MAX, false);
+        (self.time_ms, self.step_ms_left, self.has_diverged) = (wall_ms, STEP_MS_MAX, false);
     }
 
-    /// Moves on by `elapsed_ms`, and to `wall_ms` if that is near.
+    /// Advances by `elapsed_ms`, then snaps to `wall_ms` if it is close enough.
     fn follow(&mut self, elapsed_ms: u64, wall_ms: u64) {
-        // Whole milliseconds, so that what is left of one is not lost.
+        // Advance by whole milliseconds so that the remainder carries over.
         self.at += Duration::from_millis(elapsed_ms);
         self.step_ms_left = STEP_MS_MAX.min(self.step_ms_left + elapsed_ms / STEP_PAUSE);
         let expected_ms = self.time_ms.saturating_add(elapsed_ms);
         let ahead_ms = wall_ms.saturating_sub(expected_ms);
         let behind_ms = expected_ms.saturating_sub(wall_ms);
-        self.is_apart = ahead_ms > self.step_ms_left || behind_ms > STEP_MS_MAX;
-        if self.is_apart {
+        self.has_diverged = ahead_ms > self.step_ms_left || behind_ms > STEP_MS_MAX;
+        if self.has_diverged {
             self.time_ms = expected_ms;
         } else {
             self.step_ms_left -= ahead_ms;
@@ -193,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn time_follows_small_steps_and_no_jump() {
+    async fn follows_small_steps_but_ignores_jumps() {
         let simulation = Simulation::new(1);
         let clock = clock(&simulation, Timestamp(0));
         let start = clock.next(Timestamp(0));
@@ -203,7 +207,7 @@ mod tests {
             advance(Duration::from_secs(1)).await;
             assert_eq!(clock.next(Timestamp(0)).millis_since(before), 1_000 + followed_ms, "{jump_ms}");
         }
-        // Back in agreement; many small steps do not add up to a jump.
+        // The clocks agree again. Many small steps must not add up to the effect of a jump.
         for _ in 0..100 {
             simulation.clock().jump_ms(30_000);
             advance(Duration::from_secs(1)).await;
@@ -213,7 +217,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn jump_ages_no_event() {
+    async fn clock_jump_does_not_age_events() {
         let simulation = Simulation::new(1);
         let clock = clock(&simulation, Timestamp(0));
         let appended = clock.next(Timestamp(0));
@@ -227,18 +231,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn time_before_a_start_ages_no_event_until_the_node_has_run_for_that_age() {
+    async fn downtime_counts_only_after_running_for_the_age_limit() {
         let simulation = Simulation::new(1);
         let newest = Timestamp(Environment::simulated(&simulation).clock().unix_ms() - 2 * DAY_MS);
         let clock = clock(&simulation, newest);
         assert!(clock.next(newest).millis_since(newest) >= 2 * DAY_MS, "new events have the right time");
-        assert!(clock.now_for_age(RETENTION_MS).millis_since(newest) <= DOWN_MS_BELIEVED);
+        assert!(clock.now_for_age(RETENTION_MS).millis_since(newest) <= TRUSTED_DOWNTIME_MS);
         advance(Duration::from_millis(RETENTION_MS)).await;
         assert!(clock.now_for_age(RETENTION_MS).millis_since(newest) > 2 * DAY_MS);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_leadership_takes_the_wall_clock_and_ages_nothing_by_it() {
+    async fn new_term_resets_to_wall_clock_without_aging_events() {
         let hours = |hours: i64| hours * 3_600_000;
         for (wrong_ms, set_right_ms) in [(hours(5), -hours(5)), (-hours(5), hours(5)), (0, hours(5))] {
             let simulation = Simulation::new(1);

@@ -1,4 +1,4 @@
-//! Commands on their way into the partition's log.
+//! Proposes control commands to the partition's log.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// Longest wait for a leader on another node.
+/// How long to wait for a response from a remote leader.
 const FORWARDED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Proposes commands, each in its own entry. Cheap to clone.
@@ -30,8 +30,10 @@ pub(crate) struct CommandProposer {
 }
 
 impl CommandProposer {
-    /// Proposes a command in `term` (the current one if none) and waits until it is applied. Within a given term it
-    /// waits out an expired lease: whoever acts in that term pauses and goes on.
+    /// Proposes a command in `term`, or in the current term if `None`, and waits until it is applied.
+    ///
+    /// If `term` is given and its leader lease has expired, waits until the lease is renewed or the term ends. Callers
+    /// that act within a term therefore pause rather than fail.
     pub(crate) async fn propose(&self, term: Option<u64>, command: &Command) -> Result<Reply, CommandError> {
         let partition = self.id;
         let term = self.command_term(term).await.map_err(|role| match role {
@@ -45,14 +47,14 @@ impl CommandProposer {
         let pending = self.group.propose(term, proposal).await;
         let pending = pending.map_err(|error| command_error(partition, &error))?;
         let applied = pending.applied().await.map_err(|error| match error {
-            // The command was handed over: a group that stops does not say how far it came.
+            // The command was already proposed, so it may have committed before the group stopped.
             ProposeError::Stopped => CommandError::Unknown,
             other => command_error(partition, &other),
         })?;
         Ok(applied.reply)
     }
 
-    /// Has the leader on another node propose the command, and waits until this replica shows the result.
+    /// Forwards the command to a remote leader and waits until this replica has applied it.
     pub(crate) async fn propose_at(&self, leader: ReplicaId, command: &Command) -> Result<(), CommandError> {
         let partition = self.id;
         let not_leader = |_| CommandError::NotLeader { partition };
@@ -66,7 +68,7 @@ impl CommandProposer {
         self.group.ensure_linearizable().await.map_err(|_| CommandError::Unknown)
     }
 
-    /// Has the leader on another node offer its leadership to replica `to`.
+    /// Asks a remote leader to transfer leadership to replica `to`.
     pub(crate) async fn offer_leadership_at(
         &self,
         leader: ReplicaId,
@@ -80,15 +82,15 @@ impl CommandProposer {
         }
     }
 
-    /// The term to propose a command in: the given one when its lease is not expired, or the current one. The error is
-    /// the role that has none.
+    /// Returns the term to propose in. A given term is returned once its lease is no longer expired. Otherwise returns
+    /// the current term, or the current role as the error if this replica is not the leader.
     async fn command_term(&self, given: Option<u64>) -> Result<u64, Role> {
         let Some(term) = given else {
             let role = *self.role.borrow();
             return if let Role::Leader { term } = role { Ok(term) } else { Err(role) };
         };
         let (mut role, expired) = (self.role.clone(), Role::LeaseExpired { term });
-        // A role that ends here ends the proposal as well.
+        // If the term ends or the group stops during the wait, the proposal fails afterwards.
         drop(role.wait_for(|role| *role != expired).await);
         Ok(term)
     }

@@ -1,23 +1,23 @@
-//! The answer to an append: the producer's end that waits, the writer's end that answers, and the answer.
+//! The result of an append, and the channel that carries it from the writer to the producer.
 
 use fanfare_model::{Offset, PartitionId};
 use tokio::sync::oneshot;
 
 use crate::{AppendError, append::order::OrderToken};
 
-/// The committed result of an append. Indexes are those of the batch's events.
+/// The result of a committed append. Indexes refer to events in the batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Appended {
-    /// Offset of the first newly committed event; events not listed below follow at consecutive offsets.
+    /// Offset of the first new event. Events that are neither duplicates nor conflicts have consecutive offsets.
     pub base: Offset,
-    /// (index in the batch, offset of the first commit) of events whose identity was committed before.
+    /// `(index, original offset)` of each event that was already committed.
     pub duplicates: Vec<(u32, Offset)>,
-    /// (index in the batch, offset of the other event) of events whose identity was committed with another body. They
-    /// are not appended.
+    /// `(index, original offset)` of each event whose id was already committed with a different body. These events are
+    /// not appended.
     pub conflicts: Vec<(u32, Offset)>,
 }
 
-/// A queued append. Dropping it does not cancel the append, but no leader is sent it from then on.
+/// A queued append. Dropping it does not cancel the append, but prevents it from being forwarded from then on.
 pub struct PendingAppend {
     partition: PartitionId,
     outcome: oneshot::Receiver<Result<Appended, AppendError>>,
@@ -28,7 +28,7 @@ pub(crate) struct AppendCompletion {
     partition: PartitionId,
     /// An earlier leader may have committed the append.
     is_unknown: bool,
-    /// None if the append is in no order with others.
+    /// `None` if the append is unordered.
     order: Option<OrderToken>,
     outcome: oneshot::Sender<Result<Appended, AppendError>>,
 }
@@ -42,24 +42,23 @@ impl PendingAppend {
         )
     }
 
-    /// Waits until the batch is committed or refused.
+    /// Waits until the batch is committed or rejected.
     ///
-    /// # Errors
-    /// See [`AppendError`]; only [`AppendError::Unknown`] leaves it open whether the batch is committed.
+    /// After [`AppendError::Unknown`], the batch may or may not be committed. After any other error, it is not.
     pub async fn committed(self) -> Result<Appended, AppendError> {
         let unknown = AppendError::Unknown { partition: self.partition };
         self.outcome.await.unwrap_or(Err(unknown))
     }
 
-    /// The outcome, which has been answered by now.
+    /// Returns the outcome of an append that has already completed.
     #[cfg(test)]
     pub(crate) fn outcome(mut self) -> Result<Appended, AppendError> {
-        self.outcome.try_recv().expect("the append is answered")
+        self.outcome.try_recv().expect("the append has completed")
     }
 }
 
 impl AppendCompletion {
-    /// A leader was sent the append and did not answer: it may have committed it.
+    /// Records that a leader received the append but did not respond, so it may have been committed.
     pub(crate) fn mark_unknown(&mut self) {
         self.is_unknown = true;
     }
@@ -68,22 +67,22 @@ impl AppendCompletion {
         self.order.as_ref()
     }
 
-    /// True if nobody waits for the answer any more.
+    /// Returns true if the producer has stopped waiting for the result.
     pub(crate) fn is_abandoned(&self) -> bool {
         self.outcome.is_closed()
     }
 
-    /// True if an earlier append of the same order failed.
+    /// Returns true if an earlier append in the same sequence failed.
     pub(crate) fn is_void(&self) -> bool {
         self.order.as_ref().is_some_and(OrderToken::is_void)
     }
 
-    /// Answers the producer. A failure that a retry may cure voids the order, so that later appends of it cannot
+    /// Sends the result to the producer. A retryable failure invalidates the sequence, so that later appends cannot
     /// overtake the retry.
     pub(crate) fn complete(self, outcome: Result<Appended, AppendError>) {
         let Self { partition, is_unknown, order, outcome: answer } = self;
         let outcome = match outcome {
-            // A replica that is stopped or damaged refuses without a look at the log.
+            // A stopped or damaged replica rejects appends without checking whether they are already in the log.
             Err(_) if is_unknown => Err(AppendError::Unknown { partition }),
             outcome => outcome,
         };
@@ -92,9 +91,9 @@ impl AppendCompletion {
         {
             order.void();
         }
-        // Before the answer: whoever has it may take another path for the next append.
+        // Release the token first, so that the producer can use a different path for its next append.
         drop(order);
-        // A producer that dropped its PendingAppend needs no answer.
+        // The producer may have dropped its `PendingAppend`.
         drop(answer.send(outcome));
     }
 }
@@ -104,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_refusal_follows_a_leader_that_may_have_committed() {
+    fn possibly_committed_append_is_never_reported_as_rejected() {
         let partition = PartitionId::events(0);
         for refusal in [
             AppendError::NotLeader { partition, leader: None },

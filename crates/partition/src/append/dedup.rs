@@ -1,13 +1,15 @@
-//! The dedup window: recently committed event identities and their offsets.
+//! The dedup window: the ids and offsets of recently committed events.
 //!
-//! Derived from the section tables of the log alone and rebuilt from them at start; never part of a checkpoint, and
-//! nothing replicated depends on it: only a leader asks it, before it proposes. So its hash tables may be seeded, and
-//! its budget may differ between replicas. It forgets a whole section at a time, oldest first, when the section is older
-//! than the window or the memory budget is used up. What the budget pushes out is retained for accounts that had little
-//! of the window, so that a flood of one account makes nobody else's window short.
+//! The window is derived entirely from the log's section tables and is rebuilt from them at startup. It is never
+//! checkpointed, and no replicated state depends on it, because only the leader consults it, before proposing. Its hash
+//! seed and memory budget can therefore differ between replicas.
 //!
-//! Offsets are dense, so the window is one range of them: a record per event in pages, found by its offset, and tables
-//! from an identity's hash to its offset.
+//! Sections are evicted whole, oldest first, when they expire or the budget is exhausted. If an account uses little of
+//! the window, its ids are retained separately on early eviction, so that a flood from one account does not shorten the
+//! window for the others.
+//!
+//! Offsets are dense, so the window covers one contiguous range. It consists of a paged array with one record per
+//! offset, and hash tables that map ids to offsets.
 
 mod hash_seed;
 mod identity_log;
@@ -28,15 +30,14 @@ use self::{
 };
 use crate::RecordHeader;
 
-/// A table that grows moves all its slots at once; many small tables keep that pause short.
+/// Growing a table rehashes all of its slots. Using many small tables keeps that pause short.
 const TABLES: usize = 64;
-/// Memory of one remembered identity: its record of 24 bytes, and slots of 8 in a table that is at least half
-/// full.
+/// Memory per id: a 24-byte record, plus 8-byte slots in a table that is at least half full.
 const IDENTITY_BYTES: u64 = 40;
 const SECTION_BYTES: u64 = 64;
-/// Number of an account that has nothing in the window: sections, and so accounts, are fewer.
+/// Placeholder for an account with no sections in the window. Real account numbers never get this high.
 const NO_NUMBER: u32 = u32::MAX;
-/// Tables hold 32 bits of an offset: enough to tell apart the identities remembered at one time.
+/// Tables store the low 32 bits of an offset, which are unique among this many consecutive events.
 const IDENTITIES_MAX: u64 = 1 << 31;
 
 /// Offset of a committed event, and the checksum of its body.
@@ -46,7 +47,7 @@ pub(crate) struct CommittedEvent {
     pub(crate) checksum: u32,
 }
 
-/// Age and memory up to which identities are remembered.
+/// Age and memory limits of the window.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DedupLimits {
     pub(crate) window_ms: u64,
@@ -54,7 +55,7 @@ pub(crate) struct DedupLimits {
 }
 
 impl DedupLimits {
-    /// Upper bound of the identities remembered at one time.
+    /// Returns the maximum number of ids that the window can hold.
     pub(crate) fn identities_max(self) -> u64 {
         (self.bytes_max / IDENTITY_BYTES).min(IDENTITIES_MAX)
     }
@@ -63,13 +64,13 @@ impl DedupLimits {
 pub(crate) struct DedupWindow {
     limits: DedupLimits,
     seed: HashSeed,
-    /// The offset of each identity's newest event.
+    /// Maps each id to the offset of its newest event.
     tables: Vec<OffsetTable>,
     identities: IdentityLog,
-    /// Hashes of the section at hand; kept for its allocation.
+    /// Scratch buffer for the hashes of the current section.
     hashes: Vec<IdentityHash>,
     account_numbers: HashMap<AccountId, u32>,
-    /// By account number.
+    /// Indexed by account number.
     accounts: Vec<Option<AccountInWindow>>,
     free_numbers: Vec<u32>,
     sections: VecDeque<Section>,
@@ -85,14 +86,16 @@ struct AccountInWindow {
     identities: u64,
 }
 
-/// Time as sections pass it. A pause longer than the window may be a jump of the clock between two starts, so it counts
-/// as a part of the window only: identities are remembered longer where events are rare, and never too short.
+/// Measures age from section timestamps.
+///
+/// A gap longer than the window may be a clock jump across a restart, so it counts as only a fraction of the window.
+/// Ids may be kept longer than necessary when events are rare, but a jump never expires them all.
 #[derive(Default)]
 struct SectionClock {
-    /// Everything appended at or after this time is remembered.
+    /// The window contains every event appended at or after this time.
     complete_from: Timestamp,
     last_time: Timestamp,
-    /// Sum of the pauses, as they count.
+    /// Sum of the gaps between sections, with long gaps shortened.
     age_ms: u64,
 }
 
@@ -104,12 +107,12 @@ impl SectionClock {
     }
 }
 
-/// The part of a window that a pause longer than the window counts as.
+/// Returns how much age a gap longer than the window adds.
 pub(crate) const fn long_pause_ms(window_ms: u64) -> u64 {
     window_ms / LONG_PAUSES_MAX + 1
 }
 
-/// Pauses longer than the window that one window spans.
+/// Number of long gaps that add up to one window.
 pub(crate) const LONG_PAUSES_MAX: u64 = 8;
 
 struct Section {
@@ -138,15 +141,12 @@ impl DedupWindow {
         }
     }
 
-    /// Changes the memory budget from the next insert on.
+    /// Sets the memory budget. Takes effect at the next insert.
     pub(crate) fn set_bytes_max(&mut self, bytes_max: u64) {
         self.limits.bytes_max = bytes_max;
     }
 
-    /// Remembers a committed section. `base` is the end of the section before; times never fall.
-    ///
-    /// # Errors
-    /// If `base` is not where the section before ended.
+    /// Adds a committed section. Timestamps must not decrease. Fails if `base` is not the end of the previous section.
     pub(crate) fn insert(
         &mut self,
         account: AccountId,
@@ -158,8 +158,8 @@ impl DedupWindow {
         let bytes = section_bytes(count);
         let bytes_max = self.limits.bytes_max.min(IDENTITIES_MAX * IDENTITY_BYTES);
         if bytes > bytes_max {
-            // The section would push out everything, itself included. A filler may stand for more events than memory
-            // holds.
+            // The section alone exceeds the budget, so clear the window. This can happen with a filler, which may cover
+            // more events than fit in memory.
             let complete_from = after(time);
             let clock = SectionClock { complete_from, last_time: time, age_ms: 0 };
             *self = Self { clock, ..Self::new(self.limits, self.seed) };
@@ -168,7 +168,7 @@ impl DedupWindow {
         if !self.sections.is_empty() && self.identities.end() != base {
             return Err(OffsetGap { expected: self.identities.end(), base });
         }
-        // Forget before inserting, or a large section takes memory beside the sections it pushes out.
+        // Evict before inserting, so that peak memory stays within the budget.
         self.bytes += bytes;
         self.clock.advance(time, self.limits.window_ms);
         self.forget(bytes_max);
@@ -199,26 +199,26 @@ impl DedupWindow {
         is_known.then(|| AccountWindow { window: self, account, number: number.unwrap_or(NO_NUMBER) })
     }
 
-    /// The newest section's time; zero if there never was one.
+    /// Returns the timestamp of the newest section, or zero if none was ever inserted.
     pub(crate) fn last_time(&self) -> Timestamp {
         self.clock.last_time
     }
 
-    /// First offset of the window as of `now`; None if the window is empty then. A log that starts at or below it can
-    /// rebuild the window.
+    /// Returns the first offset in the window at time `now`, or `None` if it is empty. The log must be retained from
+    /// this offset for the window to be rebuilt.
     pub(crate) fn first_offset(&self, now: Timestamp) -> Option<Offset> {
         let first =
             self.sections.partition_point(|section| now.millis_since(section.time) > self.limits.window_ms);
         self.sections.get(first).map(|section| section.base)
     }
 
-    /// Length of the window in milliseconds, if the budget makes it shorter than configured.
+    /// Returns the window's length in milliseconds if the memory budget has made it shorter than configured.
     pub(crate) fn shortened_ms(&self) -> Option<u64> {
         let length_ms = self.clock.last_time.millis_since(self.clock.complete_from);
         (self.clock.complete_from > Timestamp(0) && length_ms < self.limits.window_ms).then_some(length_ms)
     }
 
-    /// Drops the oldest sections that are too old, or that do not fit into `bytes_max`.
+    /// Evicts the oldest sections while they are expired or the window exceeds `bytes_max`.
     fn forget(&mut self, bytes_max: u64) {
         if !self.retained.is_empty() {
             self.retained.forget(self.clock.age_ms, self.limits.window_ms);
@@ -236,7 +236,7 @@ impl DedupWindow {
                 self.retained.add(section, checksums);
             }
             self.sections.pop_front();
-            // Other sections of the same millisecond may remain, but not all of them.
+            // Other sections with the same timestamp may remain, but that millisecond is no longer complete.
             self.clock.complete_from = after(time);
             self.bytes -= section_bytes(count);
             let Self { identities, tables, seed, hashes, .. } = self;
@@ -244,7 +244,7 @@ impl DedupWindow {
             hashes.extend(identities.oldest(count).map(|(_, record)| record.hash(*seed)));
             prefetch(tables, &*hashes);
             for (&hash, (low, _)) in hashes.iter().zip(identities.oldest(count)) {
-                // An identity that was committed again is in the table at its later offset, which stays.
+                // If the id was committed again later, the table holds the later offset and keeps it.
                 tables[table_of(hash)].remove(hash, low);
             }
             self.identities.drop_oldest(count);
@@ -252,12 +252,12 @@ impl DedupWindow {
         }
     }
 
-    /// True if the account has less than half of what accounts have of the window on average, and room to retain.
+    /// Returns true if the account holds less than half the average number of ids, and `count` more can be retained.
     fn is_to_retain(&self, account: u32, count: u32, bytes_max: u64) -> bool {
         let accounts = self.account_numbers.len() as u64;
         let own = self.accounts[account as usize].as_ref().map_or(0, |account| account.identities);
         own.saturating_mul(2 * accounts) < self.identities.len()
-            && self.retained.has_room(self.account_of(account), count, accounts, bytes_max)
+            && self.retained.has_capacity(self.account_of(account), count, accounts, bytes_max)
     }
 
     fn account_of(&self, number: u32) -> AccountId {
@@ -265,11 +265,11 @@ impl DedupWindow {
         account.expect("invariant violation: a section's account has no number").account
     }
 
-    /// The account's number, with one section of `count` identities more.
+    /// Counts a new section of `count` ids for the account and returns the account's number.
     fn retain_account(&mut self, account: AccountId, count: u32) -> u32 {
         if let Some(&number) = self.account_numbers.get(&account) {
             let slot = self.accounts[number as usize].as_mut();
-            let slot = slot.expect("invariant violation: an account's number is not its own");
+            let slot = slot.expect("invariant violation: an account number refers to an empty slot");
             slot.sections += 1;
             slot.identities += u64::from(count);
             return number;
@@ -285,7 +285,7 @@ impl DedupWindow {
         number
     }
 
-    /// Takes one section from the account; the last one frees its number.
+    /// Stops counting a section for the account. Frees the account's number if it was the last one.
     fn release_account(&mut self, number: u32, count: u32) {
         let slot = &mut self.accounts[number as usize];
         let in_window = slot.as_mut().expect("invariant violation: a section's account has no number");
@@ -299,7 +299,7 @@ impl DedupWindow {
     }
 }
 
-/// A section that does not begin where the one before it ended: entries are missing between them.
+/// A section does not start where the previous one ended, which means that entries are missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an entry begins at offset {base} instead of {expected}")]
 pub(crate) struct OffsetGap {
@@ -307,7 +307,7 @@ pub(crate) struct OffsetGap {
     pub(crate) base: Offset,
 }
 
-/// The window's identities of one account.
+/// A view of one account's ids in the window.
 pub(crate) struct AccountWindow<'a> {
     window: &'a DedupWindow,
     account: AccountId,
@@ -320,7 +320,7 @@ impl AccountWindow<'_> {
         self.find(&identity, identity.hash(self.window.seed))
     }
 
-    /// The remembered ones among `ids`, with their indexes.
+    /// Looks up `ids` and returns each match with its index.
     pub(crate) fn get_all(&self, ids: impl Iterator<Item = EventIdHash>) -> Vec<(u32, CommittedEvent)> {
         let identities: Vec<_> = ids
             .map(|id| IdentityRecord::new(id, self.number, 0))
@@ -341,14 +341,14 @@ impl AccountWindow<'_> {
     }
 }
 
-/// Brings the first slots of all `hashes` into the processor's cache. The tables are larger than the cache: looked up
-/// one after the other, each identity would wait for memory by itself; like this they wait together.
+/// Loads the home slots of `hashes` into the CPU cache. The tables are larger than the cache, so this lets the cache
+/// misses overlap instead of stalling each lookup in turn.
 fn prefetch<'hash>(tables: &[OffsetTable], hashes: impl IntoIterator<Item = &'hash IdentityHash>) {
     let tags = hashes.into_iter().fold(0, |tags, &hash| tags ^ tables[table_of(hash)].home_tag(hash));
     std::hint::black_box(tags);
 }
 
-/// The next millisecond. Saturates: a time comes from the clock of a leader, which may say anything.
+/// Returns the next millisecond. Saturates, because timestamps come from a leader's clock and may have any value.
 fn after(time: Timestamp) -> Timestamp {
     Timestamp(time.0.saturating_add(1))
 }

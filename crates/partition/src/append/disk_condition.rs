@@ -1,4 +1,4 @@
-//! The disk of the data directory, looked at a few times a second, and what a leader does when it is full or slow.
+//! Monitors the data directory's disk and transfers leadership away when the disk is full or slow.
 
 use std::collections::BTreeSet;
 
@@ -10,31 +10,31 @@ use tokio_util::task::TaskTracker;
 
 use crate::machine::Machine;
 
-/// Interval between two looks.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// A write that waits longer for the disk means that the disk does not keep up.
+/// Minimum interval between disk checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The disk counts as slow when a write has been waiting this long to be synced.
 const SLOW_MIN: Duration = Duration::from_millis(1_500);
-/// Shortest time between two hand-overs: the other disks may be no better.
-const GIVE_UP_INTERVAL: Duration = Duration::from_secs(10);
+/// Minimum interval between leadership transfers, because the other nodes' disks may be no better.
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Free space that is kept for votes, cursors and trims: events are refused below it.
+/// Returns the free space reserved for votes, cursors and trims. Events are rejected when less is available.
 #[must_use]
 pub const fn disk_reserve_bytes(segment_bytes: u64) -> u64 {
     segment_bytes.saturating_mul(2)
 }
 
-/// A node leads as long as its disk is well.
+/// The health of a disk. A leader tries to transfer leadership if its disk is slow or full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskCondition {
     Well,
-    /// Writes wait long. Events are taken, as other disks are a majority.
+    /// Syncs are slow. Events are still accepted, because the other replicas can form a quorum.
     Slow,
-    /// Events are refused.
+    /// Events are rejected.
     Full,
 }
 
 impl DiskCondition {
-    /// The disk of `store`, which counts as full below `reserve_bytes`.
+    /// Checks the disk of `store`. It counts as full when less than `reserve_bytes` are free.
     #[must_use]
     pub fn of(store: &Store, reserve_bytes: u64) -> Self {
         if store.free_bytes() < reserve_bytes {
@@ -47,14 +47,14 @@ impl DiskCondition {
     }
 }
 
-/// The condition as of the last look.
+/// Caches the result of the last disk check.
 pub(crate) struct LeaderDisk {
     partition: PartitionId,
     store: Store,
     reserve_bytes: u64,
-    looked_at: Option<Instant>,
+    checked_at: Option<Instant>,
     condition: DiskCondition,
-    /// When the leadership was last handed over.
+    /// When a leadership transfer was last attempted.
     given_up: Option<Instant>,
 }
 
@@ -62,41 +62,42 @@ impl LeaderDisk {
     /// The disk counts as full below `reserve_bytes`.
     pub(crate) fn new(partition: PartitionId, store: Store, reserve_bytes: u64) -> Self {
         let condition = DiskCondition::Well;
-        Self { partition, store, reserve_bytes, looked_at: None, condition, given_up: None }
+        Self { partition, store, reserve_bytes, checked_at: None, condition, given_up: None }
     }
 
-    /// The condition at the last look, which is made here when it is due.
+    /// Returns the disk's condition, checking it again if the cached result is stale.
     pub(crate) fn condition(&mut self) -> DiskCondition {
         let now = Instant::now();
-        if self.looked_at.is_none_or(|looked| now.duration_since(looked) >= LOOK_INTERVAL) {
+        if self.checked_at.is_none_or(|checked| now.duration_since(checked) >= CHECK_INTERVAL) {
             let condition = DiskCondition::of(&self.store, self.reserve_bytes);
             if (condition == DiskCondition::Full) != (self.condition == DiskCondition::Full) {
                 self.log_change(condition);
             }
-            (self.looked_at, self.condition) = (Some(now), condition);
+            (self.checked_at, self.condition) = (Some(now), condition);
         }
         self.condition
     }
 
-    /// Lets another replica lead, if there is one: its disk may be better.
-    pub(crate) fn give_up_leadership(&mut self, group: &Group<Machine>, tasks: &TaskTracker) {
+    /// Starts transferring leadership to another replica, if there is one.
+    pub(crate) fn start_leadership_transfer(&mut self, group: &Group<Machine>, tasks: &TaskTracker) {
         let now = Instant::now();
-        if self.given_up.is_none_or(|given_up| now.duration_since(given_up) >= GIVE_UP_INTERVAL) {
+        if self.given_up.is_none_or(|given_up| now.duration_since(given_up) >= TRANSFER_INTERVAL) {
             self.given_up = Some(now);
             let (partition, condition, group) = (self.partition, self.condition, group.clone());
-            // The writer takes the outcomes of what is in flight meanwhile: it is applied first.
+            // The transfer waits for in-flight entries to be applied. Spawn it so that the writer can process their
+            // results.
             tasks.spawn(async move {
                 if group.hand_over(&BTreeSet::new()).await {
-                    tracing::warn!(%partition, ?condition, "the disk is full or slow; another node leads the partition now");
+                    tracing::warn!(%partition, ?condition, "transferred partition leadership because the disk is full or slow");
                 }
             });
         }
     }
 
-    /// Makes the next look due.
+    /// Invalidates the cached result.
     #[cfg(test)]
-    pub(crate) fn look_again(&mut self) {
-        self.looked_at = None;
+    pub(crate) fn invalidate(&mut self) {
+        self.checked_at = None;
     }
 
     fn log_change(&self, condition: DiskCondition) {
@@ -105,11 +106,11 @@ impl LeaderDisk {
         if condition == DiskCondition::Full {
             tracing::error!(
                 %partition, %dir, free_bytes, reserve_bytes,
-                "the disk is full; the partition takes no events until the reserve is free again. Free some space, or give \
-                 storage.retention or storage.retention_bytes a smaller value; reads and deliveries go on",
+                "the disk is full; rejecting events until the reserve is available again. Free up space, or reduce \
+                 storage.retention or storage.retention_bytes. Reads and deliveries continue",
             );
         } else {
-            tracing::info!(%partition, %dir, free_bytes, "the disk has room again; the partition takes events");
+            tracing::info!(%partition, %dir, free_bytes, "disk space is available again; accepting events");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Order among appends that are handed over without waiting for each other.
+//! Ordering of pipelined appends.
 
 use std::sync::{
     Arc,
@@ -7,59 +7,59 @@ use std::sync::{
 
 use parking_lot::Mutex;
 
-/// The order of one producer's appends in one partition.
+/// A sequence of appends from one producer to one partition.
 ///
-/// After an append fails in a way that a retry may cure, or with an unknown outcome, every later append of the order,
-/// queued ones included, is refused as [`AppendError::EarlierFailed`](crate::AppendError::EarlierFailed) until the
-/// producer reopens the order and repeats from the failed append.
+/// If an append fails with a retryable error or an unknown outcome, all later appends in the sequence, including those
+/// already queued, fail with [`AppendError::EarlierFailed`](crate::AppendError::EarlierFailed). The producer must then
+/// reopen the sequence and retry from the failed append.
 #[derive(Debug, Default)]
 pub struct AppendOrder {
-    /// An append was refused at the hand-over; appends queued before it are in order and go on.
+    /// An append was rejected before it was queued. Appends queued earlier are unaffected.
     refused: bool,
-    /// That of the appends under way.
+    /// The path taken by the appends in flight.
     path: AppendPath,
     state: Arc<OrderState>,
 }
 
-/// The way of an append to the log.
+/// The route that an append takes to the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum AppendPath {
-    /// Through the writer of this replica, which leads.
+    /// Through the local writer, when this replica is the leader.
     #[default]
     Writer,
-    /// Through the forwarder, to whichever replica leads.
+    /// Through the forwarder, to the current leader.
     Forwarder,
 }
 
-/// Shared by all appends between two reopenings. The writer voids it when one of them fails.
+/// State shared by all appends since the sequence was last reopened. Invalidated when one of them fails.
 #[derive(Debug, Default)]
 struct OrderState {
     is_void: AtomicBool,
-    under_way: AtomicUsize,
+    in_flight: AtomicUsize,
     forwarded: Mutex<ForwardedOrder>,
 }
 
-/// An order as the leader knows it that its appends are forwarded to.
+/// Identifies a sequence, and a position in it, to the leader that receives the forwarded appends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ForwardedOrder {
-    /// Never 0 of an order that was forwarded.
+    /// Nonzero once the sequence has been forwarded.
     pub(crate) number: u64,
-    /// Appends before the next one.
+    /// Number of appends forwarded so far.
     pub(crate) appends: u64,
 }
 
-/// The mark of an order on one of its appends, until the append is answered.
+/// Ties an append to its sequence until the append completes.
 #[derive(Debug)]
 pub(crate) struct OrderToken(Arc<OrderState>);
 
 impl AppendOrder {
-    /// False if the next append is certain to be refused.
+    /// Returns false if the next append is certain to be rejected.
     #[must_use]
     pub fn is_open(&self) -> bool {
         !self.refused && !self.state.is_void()
     }
 
-    /// Opens the order for appends handed over from now on. The failed append and those behind it stay refused.
+    /// Reopens the sequence for new appends. The failed append and those queued after it are still rejected.
     pub fn reopen(&mut self) {
         self.refused = false;
         if self.state.is_void() {
@@ -72,13 +72,14 @@ impl AppendOrder {
     }
 
     pub(crate) fn token(&self) -> OrderToken {
-        self.state.under_way.fetch_add(1, Ordering::Relaxed);
+        self.state.in_flight.fetch_add(1, Ordering::Relaxed);
         OrderToken(self.state.clone())
     }
 
-    /// The path of the next append: `present`, unless appends are under way on another, which it could overtake.
+    /// Returns the path for the next append. Switches to `present` only when no appends are in flight, because an
+    /// append on a different path could overtake them.
     pub(crate) fn path(&mut self, present: AppendPath) -> AppendPath {
-        if self.state.under_way.load(Ordering::Relaxed) == 0 {
+        if self.state.in_flight.load(Ordering::Relaxed) == 0 {
             self.path = present;
         }
         self.path
@@ -87,7 +88,7 @@ impl AppendOrder {
 
 impl OrderState {
     fn is_void(&self) -> bool {
-        // Relaxed is enough: the writer is the only one to decide by the mark, and the only one to set it.
+        // Relaxed is sufficient, because only the writer sets the flag and makes binding decisions based on it.
         self.is_void.load(Ordering::Relaxed)
     }
 }
@@ -101,17 +102,17 @@ impl OrderToken {
         self.0.is_void.store(true, Ordering::Relaxed);
     }
 
-    /// The place of this append, which is about to be forwarded. `begin` gives a number to an order that has none under way:
-    /// the leader need not remember what it has answered.
+    /// Returns this append's position for forwarding. If no other append is in flight, starts a new sequence numbered
+    /// by `begin`, so that the leader does not have to remember completed sequences.
     pub(crate) fn forwarded_place(&self, begin: impl FnOnce() -> u64) -> ForwardedOrder {
         let mut forwarded = self.0.forwarded.lock();
-        if forwarded.number == 0 || self.0.under_way.load(Ordering::Relaxed) == 1 {
+        if forwarded.number == 0 || self.0.in_flight.load(Ordering::Relaxed) == 1 {
             *forwarded = ForwardedOrder { number: begin(), appends: 0 };
         }
         *forwarded
     }
 
-    /// None of the order is under way at a leader: the next append begins anew there.
+    /// Makes the next append start a new sequence on the leader. Called when no forwarded append is in flight.
     pub(crate) fn forget_forwarded(&self) {
         self.0.forwarded.lock().number = 0;
     }
@@ -123,6 +124,6 @@ impl OrderToken {
 
 impl Drop for OrderToken {
     fn drop(&mut self) {
-        self.0.under_way.fetch_sub(1, Ordering::Relaxed);
+        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -1,5 +1,5 @@
-//! The way of appends into the partition: to the writer of this replica while it leads, else to the leader, which is waited
-//! for during an election.
+//! Routes appends to the local writer if this replica is the leader, and otherwise to the forwarder, which holds them
+//! during an election.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::{
     machine::{Machine, unapplied_offsets},
 };
 
-/// Takes the appends of this node's producers, and of those whose replicas forward here. Cheap to clone.
+/// Accepts appends from local producers and from other replicas. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct AppendQueue {
     pub(crate) id: PartitionId,
@@ -34,10 +34,10 @@ pub(crate) struct AppendQueue {
 }
 
 impl AppendQueue {
-    /// Queues the batch on the path of its order.
+    /// Queues the batch on the path that its sequence is using.
     ///
     /// # Errors
-    /// If the batch is certainly not appended.
+    /// Any error means that the batch was not appended.
     ///
     /// # Panics
     /// If the batch is empty.
@@ -59,17 +59,14 @@ impl AppendQueue {
 
     fn present_path(&self) -> AppendPath {
         match *self.role.borrow() {
-            // A failed or stopped replica answers by itself, as its writer does.
+            // On a failed or stopped replica, the local path produces the right error.
             Role::Leader { .. } | Role::Failed => AppendPath::Writer,
             _ if self.stop.is_cancelled() => AppendPath::Writer,
             Role::Unknown | Role::Follower { .. } | Role::LeaseExpired { .. } => AppendPath::Forwarder,
         }
     }
 
-    /// Queues the batch at the writer of this replica.
-    ///
-    /// # Errors
-    /// As [`Self::push`], or if this replica does not lead.
+    /// Queues the batch for the local writer. Fails like [`Self::push`], and also if this replica is not the leader.
     pub(crate) fn push_to_writer(
         &self,
         batch: RecordBatch,

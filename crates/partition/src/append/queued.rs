@@ -1,4 +1,4 @@
-//! Appends in the queues before the log, and their refusal.
+//! Queued appends and helpers for rejecting them.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::{
     append::{admission::AdmissionPermit, completion::AppendCompletion},
 };
 
-/// Longest wait of an append for a leader.
+/// How long an append waits for a leader to be elected.
 const ELECTION_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// One queued batch.
@@ -24,7 +24,7 @@ pub(crate) struct Request {
 /// An append that waits for a leader.
 pub(crate) struct WaitingAppend {
     pub(crate) request: Request,
-    /// Without a leader it is refused then.
+    /// The append is rejected if there is still no leader at this time.
     pub(crate) until: Instant,
 }
 
@@ -34,14 +34,14 @@ impl WaitingAppend {
     }
 }
 
-/// Answers all of them with the error.
+/// Fails every request with `error`.
 pub(crate) fn refuse(requests: Vec<Request>, error: &AppendError) {
     for request in requests {
         request.completion.complete(Err(error.clone()));
     }
 }
 
-/// The refusal of an append under a role other than leader.
+/// Returns the error for an append to a replica that is not the leader.
 pub(crate) fn role_error(partition: PartitionId, role: Role) -> AppendError {
     match role {
         Role::Failed => AppendError::Stopped { partition },

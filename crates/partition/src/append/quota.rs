@@ -1,7 +1,7 @@
-//! Limits of retained bytes per account and per partition, for streams that one account could fill at the cost of others.
+//! Per-account and per-partition limits on retained bytes, which stop one account from crowding out the others.
 //!
-//! The state machine counts what is retained ([`crate::state::usage`]); the leader's writer refuses an append that would
-//! take the count, with all that is in flight, over a limit.
+//! The state machine counts retained bytes ([`crate::state::usage`]). The leader's writer rejects an append if retained
+//! and in-flight bytes together would exceed a limit.
 
 use std::{
     collections::BTreeMap,
@@ -15,17 +15,17 @@ use fanfare_model::AccountId;
 
 use crate::AppendLimits;
 
-/// Retained bytes that a partition may hold: tables and bodies of its events, without the log's own overhead.
+/// A limit on retained bytes. Counts event headers and bodies, but not the log's own overhead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quota {
-    /// No account and no stream holds more.
+    /// Hard limits for each account and for the whole stream.
     Limit { account_bytes_max: u64, stream_bytes_max: u64 },
-    /// No account holds more while others' events keep the log from being trimmed: see
+    /// A per-account limit that applies while other accounts' events prevent the log from being trimmed. See
     /// [`crate::Partition::decide_trim`].
     Share { account_bytes_max: u64 },
 }
 
-/// The quota of a stream, and the limits that operators gave to accounts.
+/// A stream's quota, and the limits that operators have set for individual accounts.
 pub(crate) struct Quotas {
     pub(crate) of_stream: Quota,
     pub(crate) credit: Arc<GrowthCredit>,
@@ -33,7 +33,7 @@ pub(crate) struct Quotas {
 }
 
 impl Quotas {
-    /// The quotas that hold for the account at present. `usage` is called only when the credit is spent.
+    /// Returns the quotas that currently apply to the account. Calls `usage` only if the growth credit is exhausted.
     pub(crate) fn of(
         &self,
         account: AccountId,
@@ -46,10 +46,10 @@ impl Quotas {
     }
 }
 
-/// Bytes by which a log may grow until the next decision about its trim, beyond the shares of accounts.
+/// The number of bytes that may be appended before the next trim decision without enforcing account shares.
 ///
-/// The leader grants the credit and the writer spends it. A leader that is late thus stops a flood, which would otherwise
-/// fill the quarter that protects the events of others.
+/// The leader grants credit with each decision, and the writer spends it. If a decision is late, the credit runs out
+/// before a flood can fill the 25% headroom that protects other accounts' events.
 #[derive(Debug, Default)]
 pub(crate) struct GrowthCredit {
     granted_bytes: AtomicU64,
@@ -58,9 +58,9 @@ pub(crate) struct GrowthCredit {
 }
 
 impl GrowthCredit {
-    /// Replaces the credit. While events of others hold back the trim, no account exceeds its share at all.
+    /// Replaces the credit. If `is_trim_held_back` is set, shares are enforced regardless of the credit.
     pub(crate) fn grant(&self, bytes: u64, is_trim_held_back: bool) {
-        // Before the credit is renewed, so that the writer sees no moment without either limit.
+        // Set the flag before renewing the credit, so that the writer never observes a state with neither limit.
         self.is_trim_held_back.store(is_trim_held_back, Ordering::SeqCst);
         self.spent_bytes.store(0, Ordering::SeqCst);
         self.granted_bytes.store(bytes, Ordering::SeqCst);
@@ -74,7 +74,8 @@ impl GrowthCredit {
         self.spent_bytes.load(Ordering::SeqCst) > self.granted_bytes.load(Ordering::SeqCst) / 2
     }
 
-    /// An account that is alone in the log needs no credit: it displaces only its own events.
+    /// Returns true if the account's share must be enforced. An account that is alone in the log needs no credit,
+    /// because it can displace only its own events.
     fn holds_to_share(&self, usage: impl FnOnce() -> Usage) -> bool {
         let is_spent = self.granted_bytes.load(Ordering::SeqCst) < self.spent_bytes.load(Ordering::SeqCst);
         self.is_trim_held_back.load(Ordering::SeqCst)
@@ -102,7 +103,7 @@ impl AccountBytes {
         Usage { account_bytes, stream_bytes: self.total }
     }
 
-    /// True if `bytes` more of the account stay within the quota beside these and the `applied` ones.
+    /// Returns true if the account can add `bytes` within `quota`, counting both `self` (in flight) and `applied`.
     pub(crate) fn fits(&self, quota: Quota, applied: Usage, account: AccountId, bytes: u64) -> bool {
         let inflight = self.usage(account);
         let account_bytes =

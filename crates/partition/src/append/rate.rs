@@ -1,5 +1,7 @@
-//! How fast each account may append. The leader of a partition decides, where all events of its accounts come together: so the
-//! limit is one for the cluster, through whatever nodes they are published.
+//! Per-account rate limits on appends.
+//!
+//! The partition leader enforces them. It receives all of an account's events, so the limit is cluster-wide, whichever
+//! nodes the events are published through.
 
 use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
@@ -7,32 +9,32 @@ use fanfare_model::AccountId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Time whose appends may come at once after a pause.
+/// An idle account may burst by this much time's worth of its rate.
 const BURST: Duration = Duration::from_secs(1);
-/// Accounts that are looked through for those that owe nothing when another one comes.
+/// Once this many accounts are tracked, adding another removes those that have no debt.
 const ACCOUNTS_KEPT: usize = 1024;
 
-/// The most that an account may append; none is no limit.
+/// An account's append limits. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppendLimit {
-    /// In a second.
+    /// Events per second.
     pub events_max: Option<u64>,
-    /// In a second.
+    /// Bytes per second.
     pub bytes_max: Option<u64>,
-    /// Within the retention of a partition that has a [`Quota`](crate::Quota).
+    /// Bytes retained in a partition that has a [`Quota`](crate::Quota).
     pub retained_bytes_max: Option<u64>,
 }
 
-/// Tells the limit of an account, as it is at present. Cheap to clone.
+/// Looks up an account's current limits. Cheap to clone.
 #[derive(Clone)]
 pub struct AppendLimits(Arc<dyn Fn(AccountId) -> AppendLimit + Send + Sync>);
 
-/// Counts what the accounts of one partition append.
+/// Enforces the rate limits of the accounts in one partition.
 pub(crate) struct AppendRateLimiter {
-    /// None limits nobody.
+    /// `None` disables rate limiting.
     rates: Option<AppendLimits>,
     started: Instant,
-    /// By account, the time since the start at which its rate has made up for all that it appended.
+    /// The time, relative to `started`, at which each account will have paid off everything it has appended.
     paid_at: Mutex<HashMap<AccountId, Duration>>,
 }
 
@@ -53,7 +55,7 @@ impl fmt::Debug for AppendLimits {
 }
 
 impl AppendLimit {
-    /// Time in which so much may come.
+    /// Returns how long this many events and bytes take at the allowed rate.
     fn time_of(self, events: usize, bytes: usize) -> Duration {
         let time = |count: usize, max: Option<u64>| match max {
             Some(max) => Duration::from_nanos((count as u64).saturating_mul(1_000_000_000) / max.max(1)),
@@ -68,10 +70,9 @@ impl AppendRateLimiter {
         Self { rates, started: Instant::now(), paid_at: Mutex::default() }
     }
 
-    /// Counts an append. One that is larger than what may come in a second is let in by itself, and paid for afterwards.
+    /// Charges an append to the account, or returns how long the account must wait.
     ///
-    /// # Errors
-    /// The time after which the account may append again.
+    /// An append that exceeds the burst size is still admitted, and delays the account's later appends.
     pub(crate) fn admit(&self, account: AccountId, events: usize, bytes: usize) -> Result<(), Duration> {
         let rate = self.rates.as_ref().map(|rates| rates.of(account)).unwrap_or_default();
         if rate.events_max.or(rate.bytes_max).is_none() {
@@ -105,7 +106,7 @@ mod tests {
         AppendRateLimiter::new(Some(AppendLimits::new(rate_of)))
     }
 
-    /// Events that get in within `seconds`, when one of `bytes` comes every millisecond.
+    /// Offers one event of `bytes` every millisecond for `seconds` and returns how many were admitted.
     async fn admitted(limiter: &AppendRateLimiter, account: u8, bytes: usize, seconds: usize) -> usize {
         let mut admitted = 0;
         for _ in 0..seconds * 1000 {
@@ -116,19 +117,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_account_gets_its_rate_and_a_second_in_advance() {
+    async fn account_gets_its_rate_plus_a_one_second_burst() {
         let by_events = limiter(Some(100), None);
         assert!((1_100..=1_102).contains(&admitted(&by_events, 1, 1, 10).await));
         assert_eq!(admitted(&by_events, 2, 1, 10).await, 10_000, "others are not limited");
         let by_bytes = limiter(Some(1_000_000), Some(50_000));
-        assert!(
-            (550..=552).contains(&admitted(&by_bytes, 1, 1_000, 10).await),
-            "the lower one of both holds"
-        );
+        assert!((550..=552).contains(&admitted(&by_bytes, 1, 1_000, 10).await), "the stricter limit applies");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_large_append_is_let_in_and_paid_for() {
+    async fn oversized_append_is_admitted_and_delays_later_ones() {
         let limiter = limiter(Some(100), None);
         let account = AccountId::from_bytes([1; 16]);
         limiter.admit(account, 1_000, 1).unwrap();

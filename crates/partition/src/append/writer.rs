@@ -1,15 +1,14 @@
-//! The writer: one task per partition that turns queued batches into entries and answers their appends.
+//! The writer: one task per partition that combines queued batches into entries and completes their appends.
 //!
-//! It takes everything that queued while it was busy, up to an entry's size, without waiting for more; leaves out
-//! events that were committed before; proposes the rest bound to the leader's term; and collects the next entry while
-//! this one commits. No one else proposes entries of events, so within a term the writer knows the offset of every
-//! event beforehand.
+//! The writer takes whatever has been queued, up to the maximum entry size, without waiting for more. It removes
+//! duplicate events, proposes the rest in the leader's term, and builds the next entry while that one commits. Nothing
+//! else proposes events, so within a term the writer can predict the offset of every event.
 //!
 //! Invariants:
-//! - From before its entry is proposed until the entry is applied or has failed, an identity is in the applied dedup
-//!   window or in `inflight_ids`. So no two entries of a term carry the same identity.
-//! - The writer alone decides, one batch after the other: a batch behind a failed one of the same order is refused,
-//!   whatever changed in between.
+//! - From before an entry is proposed until it is applied or fails, each of its event ids is in `inflight_ids` or in
+//!   the dedup window. Two entries in flight therefore never contain the same id.
+//! - The writer decides on batches one at a time. Once a batch has failed, later batches in the same sequence are
+//!   rejected, even if the cause of the failure has gone away.
 
 mod planned_ack;
 
@@ -44,8 +43,8 @@ use crate::{
     state::{Reply, usage},
 };
 
-/// Entries in flight at once: enough to keep the disk busy while the next entry is collected, few enough that under
-/// load many batches share an entry.
+/// Maximum number of entries in flight. High enough to keep the disk busy while the next entry is built, and low enough
+/// that many batches share an entry under load.
 const INFLIGHT_ENTRIES_MAX: usize = 8;
 
 pub(crate) struct WriterParts {
@@ -54,12 +53,12 @@ pub(crate) struct WriterParts {
     pub(crate) store: Store,
     pub(crate) append_clock: Arc<AppendClock>,
     pub(crate) admission: Arc<Admission>,
-    /// Takes what is queued here when this replica leads no more.
+    /// Receives the queued batches when this replica loses leadership.
     pub(crate) forwarder: mpsc::Sender<WaitingAppend>,
     pub(crate) hash_seed: HashSeed,
     pub(crate) quotas: Option<Quotas>,
     pub(crate) entry_bytes_max: usize,
-    /// Free bytes below which no event is taken: the rest of the disk serves votes, cursors and trims.
+    /// Events are rejected when less than this is free. The reserve is for votes, cursors and trims.
     pub(crate) disk_reserve_bytes: u64,
     pub(crate) tasks: TaskTracker,
 }
@@ -69,18 +68,18 @@ pub(crate) struct Writer {
     role: watch::Receiver<Role>,
     inbox: mpsc::Receiver<Request>,
     stop: CancellationToken,
-    /// A batch taken from the inbox that did not fit into the last entry; first of the next one.
+    /// A batch that did not fit in the previous entry and will be first in the next one.
     deferred: Option<Request>,
     /// Proposed entries, oldest first; they resolve in this order.
     inflight: VecDeque<InflightEntry>,
-    /// Term of every entry in `inflight`; two terms are never in flight together.
+    /// The term of every entry in `inflight`. Entries from different terms are never in flight together.
     term: u64,
-    /// An in-flight entry failed; until all others have resolved, offsets of new entries are unknown.
+    /// Set when an in-flight entry fails. Offsets cannot be predicted until the remaining entries have resolved.
     offsets_unknown: bool,
     /// Base offset of the next entry, assuming every in-flight entry applies.
     next_offset: Offset,
     inflight_ids: InflightIds,
-    /// Bytes of the events in `inflight` and in the entry that is being built; empty without a quota.
+    /// Bytes of the events in `inflight` and in the entry being built. Tracked only if there is a quota.
     inflight_usage: AccountBytes,
     disk: LeaderDisk,
     _finished: DropGuard,
@@ -88,7 +87,7 @@ pub(crate) struct Writer {
 
 type EntryOutcome = Pin<Box<dyn Future<Output = Result<Applied<Reply>, ProposeError>> + Send>>;
 
-/// A proposed entry; or, without events, only appends that wait for the entries before it.
+/// A proposed entry, or a placeholder without events for appends that only wait for earlier entries.
 struct InflightEntry {
     outcome: EntryOutcome,
     has_events: bool,
@@ -129,7 +128,7 @@ impl Writer {
         }
     }
 
-    /// Runs until the inbox is closed, or stopped, and every in-flight entry has resolved.
+    /// Runs until the inbox is closed or the writer is stopped, and all in-flight entries have resolved.
     pub(crate) async fn run(mut self) {
         let mut is_open = true;
         while is_open || self.deferred.is_some() || !self.inflight.is_empty() {
@@ -140,8 +139,9 @@ impl Writer {
                 continue;
             }
             let can_receive = is_open && self.can_propose();
-            // Biased, so that resolved entries free their permits and identities before more batches are taken.
-            // Every arm is cancel safe: the future of an outcome stays in its entry, and a request is taken or stays queued.
+            // Biased, so that resolved entries release their permits and ids before more batches are accepted. Every
+            // arm is cancel safe: an outcome's future stays in its entry, and a request is either received or stays
+            // queued.
             let wake = tokio::select! {
                 biased;
                 outcome = next_outcome(&mut self.inflight), if !self.inflight.is_empty() => Wake::Resolved(outcome),
@@ -157,49 +157,49 @@ impl Writer {
         }
     }
 
-    /// True if another entry may be proposed. After a failure, and when the term has ended, the entries in flight
-    /// resolve first: only then are the offsets of the next entry known.
+    /// Returns true if another entry may be proposed. After a failure or the end of the term, all in-flight entries
+    /// must resolve first, because the next entry's offsets are unknown until then.
     fn can_propose(&self) -> bool {
-        // With an expired lease, too: what waits is refused then, not held until a quorum answers again.
+        // This includes an expired lease, so that queued batches are not held here until a quorum responds again.
         let same_term = || !self.offsets_unknown && self.role.borrow().elected_term() == Some(self.term);
         self.inflight.is_empty() || (self.inflight.len() < INFLIGHT_ENTRIES_MAX && same_term())
     }
 
     async fn hand_over(&mut self, first: Request) {
         let requests = self.collect_requests(first);
-        // The role is read once: all of the entry is decided for one term, and raft refuses the proposal in another.
+        // Read the role once, so that the whole entry is built for one term. Raft rejects the proposal in any other
+        // term.
         let term = match *self.role.borrow() {
             Role::Leader { term } => term,
             role => return self.pass_on(requests, role),
         };
         let condition = self.disk.condition();
         if condition != DiskCondition::Well {
-            self.disk.give_up_leadership(&self.parts.group, &self.parts.tasks);
+            self.disk.start_leadership_transfer(&self.parts.group, &self.parts.tasks);
         }
         if condition == DiskCondition::Full {
             return refuse(requests, &AppendError::DiskFull { partition: self.parts.id });
         }
         if self.inflight.is_empty() {
-            // A leader is announced once all entries of earlier terms are applied, so the high watermark is the base
-            // of the first entry of this term.
+            // The role becomes `Leader` only after all entries from earlier terms are applied, so the high watermark is
+            // the base offset of the next entry.
             self.term = term;
             self.offsets_unknown = false;
             self.next_offset = self.parts.group.read(|machine| machine.positions().high_watermark);
             assert!(
                 self.inflight_ids.is_empty(),
-                "invariant violation: identities are in flight and no entry is"
+                "invariant violation: event ids are in flight without an entry"
             );
         } else if term != self.term {
-            // The term ended between `can_propose` and here. The offsets of the entries in flight say nothing about
-            // the new term.
+            // The term ended after `can_propose`. Offsets predicted from the in-flight entries are not valid in the new
+            // term.
             let error = AppendError::NotLeader { partition: self.parts.id, leader: None };
             return refuse(requests, &error);
         }
         let mut entry = EntryBuilder::default();
         let mut acks = Vec::with_capacity(requests.len());
         for request in requests {
-            // Asked when the batch is decided and not when it was queued: an earlier batch of the same order may have failed
-            // in the meantime.
+            // Check now rather than at enqueue time, because an earlier batch in the sequence may have failed since.
             if request.completion.is_void() {
                 request.completion.complete(Err(AppendError::EarlierFailed { partition: self.parts.id }));
             } else {
@@ -216,7 +216,7 @@ impl Writer {
         self.propose(entry.finish(), acks, size_bytes).await;
     }
 
-    /// Has the batches go to whichever replica leads next, in order.
+    /// Passes the batches, in order, to the forwarder for the next leader.
     fn pass_on(&self, requests: Vec<Request>, role: Role) {
         let error = role_error(self.parts.id, role);
         if role == Role::Failed {
@@ -229,7 +229,7 @@ impl Writer {
         }
     }
 
-    /// `first` and the batches queued behind it, up to an entry's size.
+    /// Returns `first` and the batches queued after it, up to the maximum entry size.
     fn collect_requests(&mut self, first: Request) -> Vec<Request> {
         let mut size_bytes = EntryBuilder::cost(&first.batch);
         let mut requests = vec![first];
@@ -245,7 +245,7 @@ impl Writer {
         requests
     }
 
-    /// Adds the batch's new events to the entry; None if the batch is refused, which is answered here.
+    /// Adds the batch's new events to the entry. If the batch is rejected, fails its append and returns `None`.
     fn plan_ack(&mut self, request: Request, entry: &mut EntryBuilder) -> Option<PlannedAck> {
         let Request { batch, permit, completion } = request;
         let mut ack = PlannedAck {
@@ -257,14 +257,13 @@ impl Writer {
             refers_to_inflight: false,
             _permit: permit,
         };
-        // From here on the identities are in flight: every way out of this function either keeps them in the entry or
-        // removes them again.
+        // This marks the new ids as in flight. Every return path must either add them to the entry or remove them.
         let repeated = self.repeated_events(&batch, entry.count(), &mut ack);
         let batch = if repeated.is_empty() { batch } else { batch.without(&repeated) };
         if batch.is_empty() {
             return Some(ack);
         }
-        // Repeats take no bytes, so only the new events count.
+        // Duplicates are not stored, so only new events count towards the quota.
         if let Err(error) = self.reserve_quota(&batch) {
             self.inflight_ids.remove(batch.account, &batch.records);
             ack.fail(&error);
@@ -275,9 +274,9 @@ impl Writer {
         Some(ack)
     }
 
-    /// Adds the batch to the bytes in flight, if the account and the stream have room for it.
+    /// Adds the batch to the in-flight bytes if it fits in the account and stream quotas.
     ///
-    /// Applied and in-flight bytes are all there are: no one else proposes events in this term.
+    /// Applied and in-flight bytes account for all usage, because nothing else proposes events in this term.
     fn reserve_quota(&mut self, batch: &RecordBatch) -> Result<(), AppendError> {
         let Some(quotas) = &self.parts.quotas else { return Ok(()) };
         let (account, bytes) = (batch.account, usage::bytes_of(batch.len(), batch.size_bytes()));
@@ -294,7 +293,7 @@ impl Writer {
         Err(AppendError::OverQuota { partition: self.parts.id, account })
     }
 
-    /// Bytes in flight, without those that are applied below `high_watermark` and wait for their answer alone.
+    /// Returns the in-flight bytes, excluding entries below `high_watermark`, which are already counted as applied.
     fn unapplied_usage(&self, high_watermark: Offset) -> AccountBytes {
         let mut usage = self.inflight_usage.clone();
         for entry in self.inflight.iter().filter(|entry| entry.base < high_watermark) {
@@ -303,7 +302,7 @@ impl Writer {
         usage
     }
 
-    /// Indexes of the events whose identity is committed or in flight; the identities of all others are now in flight.
+    /// Returns the indexes of events whose ids are committed or in flight, and marks all other ids as in flight.
     fn repeated_events(&mut self, batch: &RecordBatch, delta: u32, ack: &mut PlannedAck) -> Vec<u32> {
         let committed = self.parts.group.read(|machine| {
             let window = machine.dedup().account(batch.account);
@@ -342,19 +341,19 @@ impl Writer {
             count > 0 && carried == count as usize,
             "invariant violation: an entry of {count} events carries {carried} identities"
         );
-        // The clock never gives a time below one that it gave before, so the applied time is bound enough: entries in flight
-        // have their times from the same clock.
+        // The last applied timestamp is a sufficient lower bound. In-flight entries were timestamped by the same clock,
+        // which never goes backwards.
         let previous = self.parts.group.read(Machine::last_time);
         let time = self.parts.append_clock.next(previous);
         let proposal = Proposal { kind: entry::KIND, count, time_ms: time.0, payload };
         match self.parts.group.propose(self.term, proposal).await {
             Ok(pending) => {
                 let base = self.next_offset;
-                // Only for what was handed over: a refused proposal takes no offsets, and the next one begins where it would have.
+                // Advance only on success. A rejected proposal consumes no offsets.
                 self.next_offset = base.plus(count.into());
                 assert!(
                     self.inflight.back().is_none_or(|last| last.base <= base),
-                    "invariant violation: an entry at {base} is proposed behind a later one"
+                    "invariant violation: the entry at {base} was proposed after one with a higher offset"
                 );
                 let is_early = planted(Bug::AckBeforeCommit);
                 self.inflight.push_back(InflightEntry {
@@ -367,7 +366,7 @@ impl Writer {
                 });
             }
             Err(error) => {
-                // Not in the log: the offsets of the entries in flight still hold.
+                // The entry never reached the log, so the offsets of the in-flight entries are still valid.
                 self.remove_inflight(&identities);
                 let error = self.propose_error(&error);
                 acks.into_iter().for_each(|ack| ack.fail(&error));
@@ -375,7 +374,8 @@ impl Writer {
         }
     }
 
-    /// Queues answers without an entry: nothing in the batches is new, but an event they repeat may be in flight.
+    /// Queues acknowledgements for batches with no new events. They must wait their turn, because the original of a
+    /// duplicate may still be in flight.
     fn queue_acks(&mut self, acks: Vec<PlannedAck>) {
         self.inflight.push_back(InflightEntry {
             outcome: resolved_at(self.next_offset),
@@ -387,10 +387,10 @@ impl Writer {
         });
     }
 
-    /// The oldest in-flight entry was applied or has failed.
+    /// Handles the outcome of the oldest in-flight entry.
     fn on_resolved(&mut self, outcome: Result<Applied<Reply>, ProposeError>) {
-        let entry = self.inflight.pop_front().expect("an outcome is the oldest in-flight entry's");
-        // Applied, the identities are in the dedup window before they leave here, so no repeat slips between.
+        let entry = self.inflight.pop_front().expect("an outcome belongs to the oldest in-flight entry");
+        // An applied entry's ids are already in the dedup window, so there is no gap for a duplicate to slip through.
         self.remove_inflight(&entry.identities);
         let partition = self.parts.id;
         let result = match outcome {
@@ -398,11 +398,11 @@ impl Writer {
             Err(error) => Err(self.apply_error(&error)),
         };
         match &result {
-            // Entries without events resolve at their predicted base whatever became of those before them.
+            // Placeholders always resolve at their predicted base, even if an earlier entry failed.
             Ok(base) if !self.offsets_unknown && *base != entry.base => {
                 tracing::error!(
                     %partition, expected = %entry.base, applied = %base,
-                    "an entry was applied at an unexpected offset; duplicates in flight are answered as unknown",
+                    "entry was applied at an unexpected offset; reporting in-flight duplicates as unknown",
                 );
                 self.offsets_unknown = true;
             }
@@ -414,13 +414,12 @@ impl Writer {
         }
         for ack in entry.acks {
             match &result {
-                // The event it repeats may have failed, or have got another offset than predicted.
+                // The original event may have failed, or may have a different offset than predicted.
                 _ if ack.refers_to_inflight && self.offsets_unknown => {
                     ack.fail(&AppendError::Unknown { partition });
                 }
                 Ok(base) => ack.succeed(*base),
-                // All its events were committed before, and the failure of the entry that carries the answer changes nothing
-                // about them.
+                // All of this batch's events were already committed, so the entry's failure does not affect it.
                 Err(_) if !ack.has_new => ack.succeed(entry.base),
                 Err(error) => ack.fail(error),
             }
@@ -450,7 +449,7 @@ impl Writer {
 
     fn apply_error(&self, error: &ProposeError) -> AppendError {
         match error {
-            // The entry was handed over: a group that stops does not say how far the entry came.
+            // The entry was already proposed, so it may have committed before the group stopped.
             ProposeError::Stopped => AppendError::Unknown { partition: self.parts.id },
             ProposeError::NotLeader { .. } | ProposeError::TermEnded | ProposeError::Unknown => {
                 self.propose_error(error)
@@ -459,18 +458,18 @@ impl Writer {
     }
 }
 
-/// Bytes of their account's quota that these events take.
+/// Returns the bytes that these events count towards their account's quota.
 fn bytes_of(records: &[RecordHeader]) -> u64 {
     usage::bytes_of(records.len(), records.iter().map(RecordHeader::size_in_body).sum())
 }
 
-/// The outcome of an entry that needs no commit of its own.
+/// Returns an immediately successful outcome, for an entry that needs no commit.
 fn resolved_at(base: Offset) -> EntryOutcome {
     let applied = Applied { position: Default::default(), base_offset: base.0, reply: Reply::Appended };
     Box::pin(std::future::ready(Ok(applied)))
 }
 
-/// The outcome of the oldest in-flight entry. Cancel safe: the future stays in its entry.
+/// Waits for the outcome of the oldest in-flight entry. Cancel safe, because the future stays in its entry.
 async fn next_outcome(inflight: &mut VecDeque<InflightEntry>) -> Result<Applied<Reply>, ProposeError> {
     match inflight.front_mut() {
         Some(entry) => entry.outcome.as_mut().await,

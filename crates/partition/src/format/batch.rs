@@ -1,31 +1,31 @@
-//! Batches of events: as a producer's edge builds them, and as they are read back from the log.
+//! Event batches, as built for appending and as read back from the log.
 //!
-//! The producer's bytes are copied once, into the batch's body; from there on they are shared and never re-encoded.
+//! The producer's bytes are copied once, into the batch body. After that they are shared and never re-encoded.
 
 use std::{ops::Range, sync::Arc};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use fanfare_model::{AccountId, EventIdHash, KeyHash, Offset, Timestamp, body_checksum};
 
-/// One event's line in a batch's header, computed by the server.
+/// Per-event metadata in a batch, computed by the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordHeader {
     pub id: EventIdHash,
     pub key: KeyHash,
     /// [`fanfare_model::body_checksum`] of the event's bytes.
     pub checksum: u32,
-    /// Bytes of the event alone, without the length before it.
+    /// Size of the event in bytes, excluding its length prefix.
     pub length: u32,
 }
 
 impl RecordHeader {
-    /// Bytes of the event in a body: its length as a varint, and the event.
+    /// Returns the size of the event including its varint length prefix.
     pub(crate) fn size_in_body(&self) -> usize {
         varint_size(self.length) + self.length as usize
     }
 }
 
-/// Events of one account for one partition. Body: per event a varint length, then the producer's bytes.
+/// Events from one account for one partition. The body holds each event as a varint length followed by its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordBatch {
     pub account: AccountId,
@@ -36,7 +36,7 @@ pub struct RecordBatch {
     pub(crate) crc: u32,
 }
 
-/// Collects a batch.
+/// Builds a [`RecordBatch`].
 #[derive(Debug)]
 pub struct RecordBatchBuilder {
     account: AccountId,
@@ -51,18 +51,18 @@ impl RecordBatchBuilder {
         Self { account, shard_epoch, records: Vec::new(), body: BytesMut::new() }
     }
 
-    /// Makes room for `events` more events of `size_bytes` in all.
+    /// Reserves capacity for `events` more events totalling `size_bytes`.
     pub fn reserve(&mut self, events: usize, size_bytes: usize) {
         self.records.reserve(events);
         self.body.reserve(size_bytes + events * varint_size(u32::MAX));
     }
 
-    /// Identity and key are computed by the caller once: [`fanfare_model::Event::id_hash`] and `key_hash`.
+    /// Adds an event. The caller computes `id` and `key` with [`fanfare_model::Event::id_hash`] and `key_hash`.
     ///
     /// # Panics
-    /// If the event is 4 GiB or larger; edges refuse events far below that.
+    /// If the event is 4 GiB or larger. The API enforces a much lower limit.
     pub fn push(&mut self, event: &[u8], id: EventIdHash, key: KeyHash) {
-        let length = u32::try_from(event.len()).expect("edges bound the size of an event");
+        let length = u32::try_from(event.len()).expect("the API limits the size of an event");
         self.records.push(RecordHeader { id, key, checksum: body_checksum(event), length });
         put_varint(&mut self.body, length);
         self.body.put_slice(event);
@@ -107,7 +107,7 @@ impl RecordBatch {
         self.body.len()
     }
 
-    /// The same batch without the events at the indexes `left_out` (ascending): header rebuilt, event bytes untouched.
+    /// Returns a copy of the batch without the events at the indexes in `left_out`, which must be ascending.
     pub(crate) fn without(&self, left_out: &[u32]) -> Self {
         let mut left_out = left_out.iter().map(|&index| index as usize).peekable();
         let mut records = Vec::with_capacity(self.records.len());
@@ -134,7 +134,7 @@ pub struct StoredBatch {
     pub base: Offset,
     pub append_time: Timestamp,
     records: Arc<[RecordHeader]>,
-    /// Which of `records` are left after a cut; `body` holds those alone.
+    /// The part of `records` that remains after [`Self::cut_below`]. `body` holds only those events.
     range: Range<usize>,
     body: Bytes,
 }
@@ -150,7 +150,7 @@ pub struct StoredEvent {
 }
 
 impl StoredBatch {
-    /// `body` must be exactly the events of `records`: the entry's decoder has checked it.
+    /// Creates a batch. `body` must contain exactly the events in `records`, which the entry decoder verifies.
     pub(crate) fn new(
         account: AccountId,
         base: Offset,
@@ -173,7 +173,7 @@ impl StoredBatch {
         self.range.is_empty()
     }
 
-    /// Bytes of the events and the lengths between them.
+    /// Returns the size of the events including their length prefixes.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         self.body.len()
@@ -203,7 +203,7 @@ impl StoredBatch {
         })
     }
 
-    /// The events at or above `from`, sharing memory with the whole.
+    /// Drops the events below `from` without copying.
     pub(crate) fn cut_below(mut self, from: Offset) -> Self {
         let cut = usize::try_from(from.since(self.base)).unwrap_or(usize::MAX).min(self.len());
         let bytes: usize = self.headers()[..cut].iter().map(RecordHeader::size_in_body).sum();
@@ -237,7 +237,7 @@ fn put_varint(body: &mut BytesMut, mut value: u32) {
 pub(crate) mod tests {
     use super::*;
 
-    /// A batch of the texts, each its own id and, before a `:`, its key.
+    /// Builds a batch in which each string is both body and id. The part before `:` is the key.
     pub(crate) fn batch(account: u8, events: &[&str]) -> RecordBatch {
         let mut builder = RecordBatchBuilder::new(AccountId::from_bytes([account; 16]), 0);
         for event in events {

@@ -1,4 +1,4 @@
-//! The entry: all batches that were proposed for the partition together, in one frame of the log.
+//! The entry format. An entry is one log frame that holds all batches proposed together.
 //!
 //! ```text
 //! version u16 | zero u16 | sections u32 | table crc u32                        entry head, 12 bytes
@@ -6,10 +6,15 @@
 //! id hash 16 | key hash u64 | checksum u32 | length u32                        per event, 32 bytes
 //! bodies, one after another: per event a varint length and the producer's bytes
 //! ```
-//! All numbers are little-endian. Sections lie in the order of their offsets; a section begins at the frame's base
-//! offset plus its base delta. The frame's own checksum covers all of it; the section's is computed before the bytes
-//! reach the log, so it also covers the way there. The table's checksum covers section heads and events' lines: a start
-//! reads tables alone, which the frame's checksum does not prove.
+//! All integers are little-endian. Sections are in offset order, and each starts at the frame's base offset plus its
+//! base delta.
+//!
+//! There are three checksums:
+//! - The frame checksum covers the whole entry.
+//! - A section's body checksum is computed before the bytes reach the log, so it also detects corruption on the way
+//!   there.
+//! - The table checksum covers the section heads and event headers. Startup reads only the tables, so it cannot verify
+//!   the frame checksum.
 
 use std::ops::Range;
 
@@ -20,7 +25,7 @@ use fanfare_model::{AccountId, EventIdHash, KeyHash, Offset, Timestamp};
 
 use crate::{CodecError, RecordBatch, RecordHeader, StoredBatch};
 
-/// Kind of the frames that hold an entry of batches.
+/// The frame kind for entries.
 pub(crate) const KIND: u8 = 1;
 const VERSION: u16 = 2;
 /// Name of the format in errors.
@@ -30,11 +35,11 @@ const HEAD_BYTES: usize = 12;
 const TABLE_CRC_AT: usize = 8;
 const SECTION_BYTES: usize = 36;
 pub(crate) const RECORD_BYTES: usize = 32;
-/// Neighbouring batches of one account share a section, at the price of one copy, while they are smaller than this:
-/// below it the copy is cheaper than a section's head and a part of its own for every reader.
+/// Adjacent batches from one account are merged into one section up to this size. Below it, copying the bytes is
+/// cheaper than an extra section head and an extra buffer for every reader.
 const MERGE_BYTES_MAX: usize = 16 << 10;
 
-/// One section's head in the table: enough to skip the section.
+/// A section's header in the table. It contains enough information to skip the section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SectionHead {
     account: AccountId,
@@ -69,22 +74,22 @@ enum Body {
 pub(crate) struct BuiltEntry {
     pub(crate) payload: Payload,
     pub(crate) count: u32,
-    /// The accounts and identities in it, in offset order.
+    /// The accounts and event headers in the entry, in offset order.
     pub(crate) identities: Vec<(AccountId, Vec<RecordHeader>)>,
 }
 
 impl EntryBuilder {
-    /// Bytes of the entry so far.
+    /// Returns the current size of the entry.
     pub(crate) fn size_bytes(&self) -> usize {
         self.size_bytes
     }
 
-    /// Events so far, which is the next batch's base delta.
+    /// Returns the current number of events, which is the next batch's base delta.
     pub(crate) fn count(&self) -> u32 {
         self.count
     }
 
-    /// Upper bound of the bytes that the batch adds to an entry.
+    /// Returns an upper bound on the bytes that the batch adds to an entry.
     pub(crate) fn cost(batch: &RecordBatch) -> usize {
         SECTION_BYTES + batch.records.len() * RECORD_BYTES + batch.body.len()
     }
@@ -182,7 +187,7 @@ impl Body {
     }
 }
 
-/// An entry read back: its table is checked, its bodies are checked when they are read.
+/// A decoded entry. The table has been validated, and each body is validated when it is read.
 pub(crate) struct Entry<'a> {
     payload: &'a Payload,
     table: EntryTable,
@@ -195,7 +200,7 @@ pub(crate) struct EntryTable {
     bodies_at: usize,
 }
 
-/// One section's lines of the table.
+/// The event headers of one section.
 pub(crate) struct SectionRecords<'a> {
     pub(crate) account: AccountId,
     pub(crate) base_delta: u32,
@@ -204,13 +209,13 @@ pub(crate) struct SectionRecords<'a> {
 }
 
 impl EntryTable {
-    /// First bytes of a payload that hold the table of `count` events, however many sections they are in.
+    /// Returns the maximum size of the table for `count` events, which is reached with one section per event.
     pub(crate) fn prefix_bytes_max(count: u32) -> usize {
         HEAD_BYTES + count as usize * (SECTION_BYTES + RECORD_BYTES)
     }
 
-    /// Reads the table from the first bytes of a payload of `payload_bytes` and checks it against its own checksum: the
-    /// rest of the frame has not been read.
+    /// Decodes the table from a prefix of a payload whose full size is `payload_bytes`. Verifies the table checksum,
+    /// because the frame checksum cannot be verified from a prefix.
     pub(crate) fn decode_prefix(prefix: &[u8], payload_bytes: u32, count: u32) -> Result<Self, CodecError> {
         let bytes = Bytes::copy_from_slice(prefix);
         let part = |range: Range<usize>| {
@@ -223,7 +228,7 @@ impl EntryTable {
         Ok(table)
     }
 
-    /// Reads and checks the table against `count` and the payload's size. Returns its checksum, too.
+    /// Decodes the table and validates it against `count` and the payload size. Also returns the stored checksum.
     fn decode(
         part: impl Fn(Range<usize>) -> Result<Bytes, CodecError>,
         size: usize,
@@ -269,7 +274,8 @@ impl EntryTable {
 }
 
 impl<'a> Entry<'a> {
-    /// Reads and checks the table against `count` and the payload's size. The frame's checksum has proven the bytes.
+    /// Decodes the table and validates it against `count` and the payload size. Assumes that the frame checksum has
+    /// been verified.
     pub(crate) fn decode(payload: &'a Payload, count: u32) -> Result<Self, CodecError> {
         let size = payload.len();
         let part = |range: Range<usize>| {
@@ -287,8 +293,7 @@ impl<'a> Entry<'a> {
         self.table.sections()
     }
 
-    /// The batches of accounts for which `matches` is true, each checked against its section's checksum. Bodies of other
-    /// accounts are not touched.
+    /// Returns the batches of the accounts selected by `matches`, verifying each body checksum. Skips other bodies.
     pub(crate) fn batches(
         &self,
         base: Offset,
@@ -322,7 +327,7 @@ impl<'a> Entry<'a> {
         })
     }
 
-    /// The batch of an entry that holds one, checked against its checksum.
+    /// Returns the entry's only batch and verifies its checksum. Fails unless there is exactly one.
     pub(crate) fn single_batch(&self) -> Result<RecordBatch, CodecError> {
         let [head] = self.table.heads[..] else { return Err(CodecError::Value("count of batches")) };
         let SectionHead { account, shard_epoch, crc, .. } = head;
@@ -339,7 +344,7 @@ impl SectionRecords<'_> {
     }
 }
 
-/// The batches of `account` (None: of all) in a frame of [`KIND`].
+/// Returns the batches in a frame of [`KIND`] that belong to `account`, or all batches if it is `None`.
 pub(crate) fn stored_batches(
     frame: &Frame,
     account: Option<AccountId>,

@@ -1,5 +1,7 @@
-//! Keys of the log's secondary index: an entry is found by each account in it and by each event. Keys are stored in index
-//! files, so a change needs another version. A key only leads to candidate entries; the reader checks the entry.
+//! Keys for the log's secondary index, which finds entries by account or by event.
+//!
+//! Keys are stored in index files, so changing them requires a new version. The index returns only candidates, which
+//! the reader must verify.
 
 use fanfare_log::{Frame, IndexKey, IndexKeys};
 use fanfare_model::{AccountId, EventIdHash, KeyHash};
@@ -10,12 +12,13 @@ use crate::{
     format::entry::{self, Entry},
 };
 
-/// The words by which records of a stream are found, in place of their identities. Pure.
+/// Extracts the labels by which a stream's records are indexed instead of their ids. Must be deterministic.
 pub trait RecordLabels {
-    /// Rises with each change of [`Self::of`], which has the stored indexes built again. Above 1, which is that of identities.
+    /// Increment this whenever [`Self::of`] changes, so that stored indexes are rebuilt. Must be greater than 1, which
+    /// is the version of the id index.
     const VERSION: u32;
 
-    /// Hashes of the labels of all records; none if a record cannot be read.
+    /// Returns the label hashes of all records, or `None` if a record cannot be decoded.
     fn of(batch: &StoredBatch) -> Option<Vec<KeyHash>>;
 }
 
@@ -68,7 +71,7 @@ fn keys_of(frame: &Frame, keys: &mut Vec<IndexKey>) {
         return;
     }
     let Ok(entry) = Entry::decode(&frame.payload, frame.header.count) else {
-        // Every lookup leads to this entry, so that the reader learns that it cannot be decoded.
+        // Match every lookup, so that the reader reports the decoding error.
         keys.push(IndexKey::ANY);
         return;
     };

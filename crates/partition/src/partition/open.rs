@@ -1,4 +1,4 @@
-//! Opening a partition: its log, its group, its writer; or the unavailable partition of a damaged log.
+//! Opens a partition's log and Raft group and starts its writer. A damaged partition opens as unavailable.
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
@@ -33,13 +33,14 @@ use crate::{
     retention_policy::RetentionPolicy,
 };
 
-/// Batches that may queue for the writer; their bytes are bounded by the admission.
+/// Maximum number of batches queued for the writer. Admission control limits their total size.
 const QUEUE_BATCHES_MAX: usize = 16_384;
-/// A segment rolls when its oldest event is older than this share of the retention, but not before the least age.
+/// A segment rolls when its oldest event is older than the retention period divided by this, or than `ROLL_AGE_MS_MIN`
+/// if that is longer.
 const ROLL_SHARE_OF_RETENTION: u64 = 24;
 const ROLL_AGE_MS_MIN: u64 = 10 * 60 * 1_000;
-/// Advice where other nodes have the partition.
-const REPLACED: &str = "A new replica takes its place and is filled from the other nodes";
+/// The remedy to report when other nodes have replicas of the partition.
+const REPLACED: &str = "It will be replaced by a new replica, rebuilt from the other nodes";
 const FIRST_LEADER_WAIT: Duration = Duration::from_secs(2);
 
 /// One replica of a partition, and the members of its group.
@@ -47,14 +48,15 @@ const FIRST_LEADER_WAIT: Duration = Duration::from_secs(2);
 pub struct PartitionReplica {
     pub partition: PartitionId,
     pub replica: ReplicaId,
-    /// The first members, this replica among them: the same wherever the partition is opened for the first time. A
-    /// replica whose log holds anything has its members from there. Empty: the replica joins a group that stands, whose
-    /// leader adds it.
+    /// The initial members, including this replica. Must be identical on every node that bootstraps the partition.
+    ///
+    /// A replica with a non-empty log takes its membership from the log instead. An empty list means that the replica
+    /// joins an existing group and waits for the leader to add it.
     pub founders: Vec<Member>,
 }
 
 impl PartitionReplica {
-    /// The only replica, on the node of `host`.
+    /// Describes an unreplicated partition on the node of `host`.
     #[must_use]
     pub fn alone(partition: PartitionId, replica: ReplicaId, host: &Host) -> Self {
         let node = host.store().identity().node;
@@ -65,7 +67,7 @@ impl PartitionReplica {
 /// Damage found while opening.
 struct Damage {
     detail: String,
-    /// Advice to the operator; None if the loss can be accepted.
+    /// What the operator should do, or `None` if `accept-loss` applies.
     remedy: Option<&'static str>,
     /// Empty if the offsets are unknown.
     offsets: Range<Offset>,
@@ -73,21 +75,22 @@ struct Damage {
 
 /// The reason why a partition did not open.
 enum Failure {
-    /// Damage of this partition's files alone, or an entry that only this partition holds; the node goes on without it.
+    /// The problem is limited to this partition's files or entries, so the node continues without it.
     Damaged(Damage),
     Error(OpenError),
 }
 
 impl Partition {
-    /// Opens or creates one replica; a log that belongs to another replica is refused. Does not wait for a leader. A
-    /// log or checkpoint that is damaged opens as an unavailable partition: its reads end in `DataLoss` and its appends
-    /// in `Damaged`, with the command that accepts the loss.
+    /// Opens or creates a replica, without waiting for a leader. Rejects a log that belongs to another replica.
+    ///
+    /// If the log or checkpoint is damaged, the partition opens as unavailable. Appends then fail with `Damaged`, and
+    /// reads fail with `DataLoss`, which describes the remedy.
     ///
     /// # Errors
-    /// If the log or the group cannot be opened for another reason than damage, such as a full disk.
+    /// If the log or group cannot be opened for a reason other than damage, such as a full disk.
     ///
     /// # Panics
-    /// If there are founders and the replica is not among them.
+    /// If there are initial members and this replica is not one of them.
     pub async fn open(
         replica: PartitionReplica,
         host: &Host,
@@ -180,17 +183,17 @@ impl Partition {
         Ok(Self { id, backing: Backing::Open(Arc::new(open)) })
     }
 
-    /// `has_others`: other replicas hold what is lost here.
+    /// Creates an unavailable partition. `has_others` is true if other replicas have the lost data.
     fn unavailable(id: PartitionId, store: &Store, mut damage: Damage, has_others: bool) -> Self {
         let is_replaceable = has_others && damage.remedy.is_none();
         if is_replaceable {
             damage.remedy = Some(REPLACED);
         }
-        let detail = damage.told(id, store);
+        let detail = damage.describe(id, store);
         tracing::error!(
             partition = %id,
             detail,
-            "the partition is unavailable; nothing was cut, and the other partitions serve",
+            "the partition is unavailable; its log was not truncated, and other partitions are unaffected",
         );
         let unavailable = UnavailablePartition {
             detail,
@@ -204,18 +207,18 @@ impl Partition {
     }
 }
 
-/// Advice to the operator of a damaged partition.
+/// Returns recovery instructions for the operator of a damaged partition.
 pub(crate) fn operator_hint(id: PartitionId, store: &Store) -> String {
     let dir = store.dir().display();
     format!(
-        "Stop the node; then restore the data directory from a backup, or give up what cannot be read and keep the \
+        "Stop the node, then either restore the data directory from a backup, or discard the unreadable data and keep the \
          rest with: fanfare log accept-loss --data-dir {dir} --partition {id}"
     )
 }
 
 impl Damage {
-    /// Damage, lost offsets and advice, for the operator.
-    fn told(&self, id: PartitionId, store: &Store) -> String {
+    /// Describes the damage, the lost offsets and the remedy for the operator.
+    fn describe(&self, id: PartitionId, store: &Store) -> String {
         let remedy = self.remedy.map_or_else(|| operator_hint(id, store), str::to_owned);
         format!("{}{}. {remedy}", self.detail, offsets_lost(&self.offsets))
     }
@@ -250,14 +253,14 @@ impl Failure {
     }
 }
 
-/// The damage that an error of the log names; None of every other error.
+/// Returns the damage that a log error describes, or `None` for other errors.
 fn damage_of_log(error: &fanfare_log::OpenError) -> Option<Damage> {
     let detail = error.to_string();
     match error {
         fanfare_log::OpenError::Corrupt { first_offset, end_offset, .. } => {
             Some(Damage { detail, remedy: None, offsets: Offset(*first_offset)..Offset(*end_offset) })
         }
-        // A sector that the disk cannot read is damage of this log: opening reads this log's files alone.
+        // Opening reads only this log's files, so an unreadable sector is damage to this log.
         fanfare_log::OpenError::Io(fatal) if fatal.operation == "read" => {
             Some(Damage { detail, remedy: None, offsets: Offset::ZERO..Offset::ZERO })
         }
@@ -265,7 +268,7 @@ fn damage_of_log(error: &fanfare_log::OpenError) -> Option<Damage> {
     }
 }
 
-/// Opens log and group; a group without entries begins with the founders.
+/// Opens the log and the group. Bootstraps the group with the initial members if the log is empty.
 async fn open_group(
     replica: PartitionReplica,
     host: &Host,
@@ -275,7 +278,7 @@ async fn open_group(
     let PartitionReplica { partition: id, replica, founders } = replica;
     if founders.is_empty() {
         let store = host.store().clone();
-        // The damaged log of the replica whose place this one takes may be open still.
+        // The damaged log of the replica being replaced may still be open.
         let (on_released, released) = oneshot::channel();
         store.release_other_log(
             &log_name(id),
@@ -299,19 +302,20 @@ async fn open_group(
     let group = Group::open(host, group_id, replica, log, machine, group_options).await;
     let group = group.map_err(|error| Failure::of_group(id, error))?;
     if is_new && !founders.is_empty() {
-        let_first_lead(&group, id, &founders).await;
-        // All founders begin with the same membership, so whichever of them is first, the group is one.
+        wait_for_preferred_leader(&group, id, &founders).await;
+        // All initial members write the same membership, so they form one group whichever initializes first.
         let initialized = group.initialize(founders).await;
         initialized.map_err(|error| {
-            let reason = format!("begin the group with its founders: {error}");
+            let reason = format!("bootstrap the group with its initial members: {error}");
             Failure::of_group(id, fanfare_raft::OpenError::Group { group: group_id, reason })
         })?;
     }
     Ok(group)
 }
 
-/// The founders take turns in leading the partitions of a stream: each waits a while for the one whose turn it is.
-async fn let_first_lead(group: &Group<Machine>, id: PartitionId, founders: &[Member]) {
+/// Spreads initial leadership round-robin across a stream's partitions. Every member except the preferred leader waits
+/// briefly before it initializes the group.
+async fn wait_for_preferred_leader(group: &Group<Machine>, id: PartitionId, founders: &[Member]) {
     let first = founders[usize::from(id.index) % founders.len()].replica;
     if first != group.replica() {
         let mut role = group.role();
@@ -335,7 +339,7 @@ async fn open_log(
         if let Err(error) = log.start_index(keys) {
             tracing::warn!(
                 partition = %id, %error,
-                "failed to open the index of accounts and events; lookups of single events are slow",
+                "failed to open the account and event index; event lookups will be slow",
             );
         }
         Ok(log)
@@ -343,7 +347,7 @@ async fn open_log(
     opening.await
 }
 
-/// Name of the partition's log in its data directory, such as `events-3`.
+/// Returns the name of the partition's log in the data directory, such as `events-3`.
 #[must_use]
 pub fn log_name(id: PartitionId) -> String {
     GroupId::Partition(id).to_string()

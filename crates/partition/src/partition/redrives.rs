@@ -14,16 +14,16 @@ use crate::{
 };
 
 impl Partition {
-    /// Begins a redrive of everything chosen below the present end. A repeat of a start changes nothing.
+    /// Starts a redrive of the matching dead letters that are currently in the log. Idempotent.
     ///
     /// # Errors
-    /// If no replica leads, a redrive of the subscription runs, or there are too many.
+    /// If there is no leader, the subscription already has a running redrive, or there are too many redrives.
     pub async fn start_redrive(&self, start: StartRedrive) -> Result<Redrive, CommandError> {
         let id = start.id;
         self.change_redrive(id, RedriveCommand::Start(start)).await
     }
 
-    /// Makes the change wherever the leader is; the redrive as it is then.
+    /// Runs the command on the leader, forwarding it if necessary, and returns the updated redrive.
     async fn change_redrive(&self, id: RedriveId, command: RedriveCommand) -> Result<Redrive, CommandError> {
         let command = Command::Redrive(command);
         let role = *self.role().borrow();
@@ -38,10 +38,10 @@ impl Partition {
         }
     }
 
-    /// Moves a running redrive; see [`RedriveProgress`].
+    /// Records the progress of a running redrive. See [`RedriveProgress`].
     ///
     /// # Errors
-    /// If `term` is over, the redrive does not run any more, or the numbers do not add up.
+    /// If `term` has ended, the redrive is no longer running, or the counts are inconsistent.
     pub async fn advance_redrive(&self, term: u64, progress: RedriveProgress) -> Result<(), CommandError> {
         match self.command(Some(term), &Command::Redrive(RedriveCommand::Advance { term, progress })).await? {
             Reply::RedriveAdvanced(result) => result.map_err(CommandError::Refused),
@@ -49,10 +49,10 @@ impl Partition {
         }
     }
 
-    /// Cancels a running redrive. One that has ended stays as it is.
+    /// Cancels a redrive. Does nothing if it has already ended.
     ///
     /// # Errors
-    /// If no replica leads, or the account has no such redrive.
+    /// If there is no leader, or the account has no such redrive.
     pub async fn cancel_redrive(&self, id: RedriveId, account: AccountId) -> Result<Redrive, CommandError> {
         self.change_redrive(id, RedriveCommand::Cancel { id, account }).await
     }
@@ -62,13 +62,13 @@ impl Partition {
         self.with_redrives(|redrives| redrives.get(id).cloned()).flatten()
     }
 
-    /// Redrives that run, of all accounts.
+    /// Returns the running redrives of all accounts.
     #[must_use]
     pub fn running_redrives(&self) -> Vec<Redrive> {
         self.with_redrives(|redrives| redrives.running().cloned().collect()).unwrap_or_default()
     }
 
-    /// Redrives of the account that run or ended lately, by id.
+    /// Returns the account's running and recently ended redrives, sorted by id.
     #[must_use]
     pub fn list_redrives(&self, account: AccountId) -> Vec<Redrive> {
         let of_account = |redrive: &&Redrive| redrive.start.account == account;
@@ -76,13 +76,13 @@ impl Partition {
             .unwrap_or_default()
     }
 
-    /// True if the dead letter at `offset` left the list.
+    /// Returns true if the dead letter at `offset` has been redriven or purged.
     #[must_use]
     pub fn is_withdrawn(&self, offset: Offset) -> bool {
         self.with_redrives(|redrives| redrives.is_withdrawn(offset)).unwrap_or_default()
     }
 
-    /// Dead letters of the subscription that left the list.
+    /// Returns how many of the subscription's dead letters have been redriven and purged.
     #[must_use]
     pub fn withdrawals(&self, subscription: SubscriptionId) -> Withdrawals {
         self.with_redrives(|redrives| redrives.withdrawals(subscription)).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! A whole partition, alone, over files in memory: a crash leaves what was synced and nothing else.
+//! Tests of a single-replica partition on an in-memory file system, where a crash loses all unsynced data.
 
 mod delivery;
 mod failure;
@@ -28,7 +28,7 @@ use crate::{
     format::batch::tests::batch,
 };
 
-/// Longer than anything here takes on a busy machine; a test that waits this long has failed.
+/// A timeout that is generous even on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(20);
 const ID: PartitionId = PartitionId { stream: fanfare_model::Stream::Events, index: 3 };
 const MEMORY: MemoryLimits =
@@ -75,7 +75,7 @@ impl Node {
         Self::open(MemoryFileSystem::default(), options(), 1_000_000).await
     }
 
-    /// Opens, and waits until it leads.
+    /// Opens the partition and waits until it is the leader.
     async fn open(fs: MemoryFileSystem, options: PartitionOptions, now: u64) -> Self {
         let node = Self::open_any(fs, options, now).await;
         node.leads().await;
@@ -107,7 +107,7 @@ impl Node {
         timeout(DEADLINE, leads).await.expect("the partition leads in time").expect("the group runs");
     }
 
-    /// Power off and on again: only what was synced is left.
+    /// Simulates a power failure and restart. Only synced data survives.
     async fn crash(self) -> Self {
         self.crash_with(options()).await
     }
@@ -119,7 +119,7 @@ impl Node {
         Self::open(fs, options, now).await
     }
 
-    /// An orderly stop and start.
+    /// Shuts down cleanly and restarts.
     async fn restart(self) -> Self {
         let now = self.clock.unix_ms();
         Self::open(self.stop().await, options(), now).await
@@ -139,7 +139,7 @@ impl Node {
         self.partition.append(batch).expect("it is queued").committed().await.expect("it is committed")
     }
 
-    /// Positions as applied; watchers see them a little later.
+    /// Returns the applied positions, which watchers receive slightly later.
     fn positions(&self) -> Positions {
         self.open_backing().group.read(Machine::positions)
     }
@@ -152,11 +152,11 @@ impl Node {
     fn term(&self) -> u64 {
         match *self.partition.role().borrow() {
             Role::Leader { term } => term,
-            role => panic!("it does not lead: {role:?}"),
+            role => panic!("not the leader: {role:?}"),
         }
     }
 
-    /// Everything readable, of the account or of all, as (offset, text); read in chunks of `bytes_max`.
+    /// Reads `(offset, text)` for all events of one or all accounts, in chunks of `bytes_max`.
     async fn events(&self, from: u64, account: Option<u8>, bytes_max: u64) -> Vec<(u64, String)> {
         let accounts = account.map_or(AccountFilter::All, |account| AccountFilter::One(account_id(account)));
         let (mut next, mut events) = (Offset(from), Vec::new());

@@ -7,16 +7,16 @@ use crate::ReadError;
 /// `log_start <= frontier <= high_watermark`; `log_start..high_watermark` is readable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Positions {
-    /// First offset that the log keeps.
+    /// The oldest retained offset.
     pub log_start: Offset,
-    /// First offset that is not committed and applied yet.
+    /// The first offset that has not been committed and applied.
     pub high_watermark: Offset,
-    /// First offset that was not matched against every attached subscription yet.
+    /// The first offset that has not been matched against the attached subscriptions.
     pub frontier: Offset,
 }
 
 impl Positions {
-    /// `offset` itself, if something may begin there.
+    /// Returns `offset` if it is a valid start position, that is, within `log_start..=high_watermark`.
     pub(crate) fn start_at(self, offset: Offset) -> Result<Offset, ReadError> {
         let Self { log_start, high_watermark, .. } = self;
         if offset < log_start {

@@ -1,7 +1,7 @@
-//! Reading committed events: never at or above the high watermark, never below the start of the log.
+//! Reads committed events between the log start and the high watermark.
 //!
-//! The tail is answered from the log's cache without leaving the task; older events are read on a blocking thread.
-//! Readers that follow accounts through older parts read one after another and share the frames they read.
+//! The tail of the log is served from memory on the calling task. Older events are read on a blocking thread. Lagging
+//! per-account readers take turns reading from disk and share the frames through a cache.
 
 mod account;
 mod backwards;
@@ -34,10 +34,10 @@ use crate::{
     machine::{Machine, first_index, unapplied_offsets},
 };
 
-/// Least payload read from the log at once: a reader of a small account skips the sections of others. A read of fewer
-/// bytes looks up single events.
+/// Minimum payload bytes per log read, because a reader may skip most of it as belonging to other accounts. A request
+/// for fewer bytes is treated as a single-event lookup.
 const READ_BYTES_MIN: u64 = 256 << 10;
-/// Payload read at once for all readers that follow an account.
+/// Payload bytes per read into the shared cache.
 const SHARED_BYTES: u64 = 1 << 20;
 
 /// Committed batches and the offset to continue from.
@@ -50,7 +50,7 @@ pub struct ReadChunk {
 pub(crate) struct Reader {
     parts: ReaderParts,
     group: Group<Machine>,
-    /// One search of the whole log at a time, abandoned searches that have not ended yet included.
+    /// Allows one full-log search at a time. An abandoned search holds the permit until it stops.
     search_permits: Arc<Semaphore>,
     pub(crate) read_cache: ReadCache,
     /// Held while the read cache is filled from disk.
@@ -62,7 +62,7 @@ pub(crate) struct ReaderParts {
     pub(crate) has_labels: bool,
     pub(crate) environment: Environment,
     pub(crate) budget: Arc<BudgetShare>,
-    /// Advice to the operator of a damaged partition.
+    /// Recovery instructions to include in data loss errors.
     pub(crate) operator_hint: String,
 }
 
@@ -75,12 +75,12 @@ pub enum AccountFilter {
     Set(Arc<HashSet<AccountId>>),
 }
 
-/// The state at one moment, as far as reading at an offset needs it.
+/// A consistent snapshot of the state needed to read from one offset.
 struct ReadView {
     positions: Positions,
-    /// End of the applied entries.
+    /// The index after the last applied entry.
     end_index: u64,
-    /// Index of the entry that holds the offset, if the entry is one of the newest.
+    /// Index of the entry that contains the offset, if it is a recent entry.
     index: Option<u64>,
 }
 
@@ -101,7 +101,7 @@ enum Progress {
 
 #[derive(Debug)]
 pub(crate) enum FramesError {
-    /// No longer, or not yet, in the log.
+    /// The frames have been purged or have not been written yet.
     Absent,
     Lost(String),
 }
@@ -135,7 +135,7 @@ impl Reader {
         let mut chunk = ChunkBuilder { accounts, bytes_max, bytes: 0, batches: Vec::new(), next: from };
         loop {
             let from = chunk.next;
-            // Positions and indexes of one moment: a trim or an append between two looks would not fit together.
+            // Read positions and indexes together. A trim or append between two reads would make them inconsistent.
             let view = self.view(from);
             let Positions { log_start, high_watermark, .. } = view.positions;
             if from < log_start {
@@ -157,7 +157,7 @@ impl Reader {
             };
             let AccountFrames { range, complete_to } =
                 frames.map_err(|error| self.read_error(from, error))?;
-            // Read again: frames that another reader cached may end above the watermark of the first view.
+            // Reload the high watermark, because frames cached by another reader may extend beyond the earlier value.
             let high_watermark = self.view(from).positions.high_watermark;
             for frame in range.frames() {
                 let progress =
@@ -166,19 +166,19 @@ impl Reader {
                     return Ok(chunk.finish());
                 }
             }
-            // The index has answered for frames that were not read: none of them holds an event of the account.
+            // According to the index, the skipped frames contain no events for this account.
             chunk.next = chunk.next.max(complete_to.unwrap_or(from));
             if !chunk.batches.is_empty() || matches!(chunk.accounts, AccountFilter::Set(_)) {
                 return Ok(chunk.finish());
             }
             if chunk.next <= from {
-                // Committed events lie here, and the log returned none of them.
+                // This range contains committed events, but the log returned none.
                 return Err(self.data_loss(from..high_watermark, "the log ends early"));
             }
         }
     }
 
-    /// First offset appended at or after `time`, clamped to `log_start..=high_watermark`.
+    /// Returns the first offset appended at or after `time`, clamped to `log_start..=high_watermark`.
     pub(crate) async fn offset_at(&self, time: Timestamp) -> Result<Offset, ReadError> {
         let log = self.group.log().clone();
         let base = self.blocking(move || {
@@ -195,8 +195,7 @@ impl Reader {
         Ok(base.unwrap_or(high_watermark).clamp(log_start, high_watermark))
     }
 
-    /// The newest event of the account with this identity: by the dedup window if it was committed lately, otherwise by
-    /// a search of the log from its end.
+    /// Returns the account's newest event with this id. Checks the dedup window first, then searches the log backwards.
     pub(crate) async fn find(
         &self,
         account: AccountId,
@@ -213,7 +212,8 @@ impl Reader {
                 Err(error @ ReadError::DataLoss { .. }) => return Err(error),
             }
         }
-        // One search at a time: each may read the whole log, and two of them would only slow each other down.
+        // Run one search at a time. Each may read the whole log, so concurrent searches would only slow each other
+        // down.
         let permit = self.search_permit().await;
         let search = self.search_for(account, id);
         match self.run_search(permit, move |stop| search.run(stop)).await {
@@ -227,13 +227,13 @@ impl Reader {
         EventSearch { log: self.group.log().clone(), view: self.view(Offset::ZERO), account, id }
     }
 
-    /// Waits until no search runs.
+    /// Waits until no other search is running.
     pub(crate) async fn search_permit(&self) -> OwnedSemaphorePermit {
         self.search_permits.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// Runs `search` on a blocking thread. Dropping the future cancels the token; the permit is held until the search
-    /// has really ended, so abandoned searches cannot pile up.
+    /// Runs `search` on a blocking thread. Dropping the future cancels the token. The permit is held until the search
+    /// returns, so abandoned searches cannot pile up.
     pub(crate) async fn run_search<T: Send + 'static>(
         &self,
         permit: OwnedSemaphorePermit,
@@ -248,7 +248,7 @@ impl Reader {
         .await
     }
 
-    /// End and position of the last entry that ends at or below `to`; None if no such entry ends above the log start.
+    /// Returns the end offset and position of the last entry that ends at or below `to` and above the log start.
     pub(crate) async fn entry_end(
         &self,
         to: Offset,
@@ -298,14 +298,14 @@ impl Reader {
         }
     }
 
-    /// Frames from the log's cache of its tail; None if they are not in it.
+    /// Returns frames from the log's tail cache, or `None` if they are not cached.
     fn read_tail(&self, view: &ReadView, bytes_max: u64) -> Option<Vec<Frame>> {
         let frames = self.group.log().read_cached(view.index?, view.end_index, bytes_max)?;
         self.read_cache.evict_idle();
         Some(frames)
     }
 
-    /// Like [`Self::frames`], but each part of the disk is read once for all readers, by one of them at a time.
+    /// Like [`Self::frames`], but goes through the read cache, so that concurrent readers share each disk read.
     async fn read_shared(&self, offset: Offset, view: &ReadView) -> Result<FrameRange, FramesError> {
         if let Some(frames) = self.read_tail(view, SHARED_BYTES) {
             return Ok(FrameRange::new(frames));
@@ -314,20 +314,21 @@ impl Reader {
             return Ok(range);
         }
         let _fill = self.fill_lock.acquire().await.expect("the semaphore is never closed");
-        // Looked up again: another reader may have filled the cache while this one waited for the lock.
+        // Check again, because another reader may have filled the cache while this one waited for the lock.
         let index = match self.read_cache.lookup(offset) {
             Lookup::Frames(range) => return Ok(range),
             Lookup::NextIndex(index) => view.index.or(Some(index)),
             Lookup::Miss => view.index,
         };
-        // Cancelled here, the permit goes back and the next reader reads the part again: nothing half-filled is left.
+        // Cancel safe: the lock is released with the cache unchanged, and the next reader repeats the read.
         let frames = self.read_disk(offset, index, view.end_index, SHARED_BYTES).await?;
         let range = FrameRange::new(frames);
         self.read_cache.insert(&range);
         Ok(range)
     }
 
-    /// Reads frames up to index `end` from disk, from `index` on or from the entry that holds `offset`.
+    /// Reads frames from disk up to index `end`, starting at `index` if given, or else at the entry containing
+    /// `offset`.
     async fn read_disk(
         &self,
         offset: Offset,
@@ -348,14 +349,15 @@ impl Reader {
         self.parts.environment.run_blocking(read).await
     }
 
-    /// A trim may have overtaken the reader; otherwise committed events are missing.
+    /// Converts a failed read to `OutOfRange` if a trim has overtaken the reader, and to `DataLoss` otherwise.
     fn read_error(&self, offset: Offset, error: FramesError) -> ReadError {
         let log_start = self.view(offset).positions.log_start;
         match error {
             _ if offset < log_start => ReadError::OutOfRange { offset, log_start },
-            FramesError::Absent => {
-                self.data_loss(offset..offset.plus(1), "the offset is not in the log, which starts below it")
-            }
+            FramesError::Absent => self.data_loss(
+                offset..offset.plus(1),
+                "the offset is above the log start but is missing from the log",
+            ),
             FramesError::Lost(detail) => self.data_loss(offset..offset.plus(1), &detail),
         }
     }
@@ -365,18 +367,18 @@ impl Reader {
         self.data_loss(base..end, &format!("entry {}: {error}", frame.header.position.index))
     }
 
-    /// The end of the applied entries is not the end of the committed ones if the group failed at an entry above it.
+    /// Returns an error if the group has failed, because committed entries may then exist beyond the applied ones.
     fn check_damage(&self, chunk: ReadChunk) -> Result<ReadChunk, ReadError> {
         if self.group.failure().is_some() { Err(self.group_failure()) } else { Ok(chunk) }
     }
 
-    /// The error of every read above the applied entries of a group that has failed.
+    /// Returns the error for reads beyond the last applied entry of a failed group.
     pub(crate) fn group_failure(&self) -> ReadError {
         let offsets = unapplied_offsets(&self.group).unwrap_or(Offset::ZERO..Offset::ZERO);
         let partition = self.parts.id;
         match self.group.failure() {
             Some(GroupFailure::Damaged { detail }) => self.data_loss(offsets, detail),
-            // The entry is intact: there is no loss to accept.
+            // The entry is intact, so do not suggest `accept-loss`.
             Some(
                 failure @ (GroupFailure::Entry { .. }
                 | GroupFailure::State { .. }
@@ -386,7 +388,7 @@ impl Reader {
                 let detail = format!("{failure}; {}", failure.remedy());
                 ReadError::DataLoss { partition, detail, offsets }
             }
-            None => self.data_loss(offsets, "the group has stopped; the node's log names the cause"),
+            None => self.data_loss(offsets, "the Raft group has stopped; see the node's log for the cause"),
         }
     }
 
@@ -415,7 +417,7 @@ impl AccountFilter {
 }
 
 impl ChunkBuilder {
-    /// Adds the frame's batches from `next` on, as far as they fit.
+    /// Adds the frame's batches from `next` onwards until the chunk is full.
     fn add_frame(&mut self, frame: &Frame, high_watermark: Offset) -> Result<Progress, CodecError> {
         let header = &frame.header;
         let (base, end) = (Offset(header.base_offset), Offset(header.end_offset()));
@@ -428,13 +430,13 @@ impl ChunkBuilder {
         );
         match header.kind {
             entry::KIND => {}
-            // A command takes no offsets. It ends above `next` where the index told to skip all entries before it: they
-            // hold no event of the account.
+            // A command has no offsets. It can lie beyond `next` if the index skipped the preceding entries because
+            // they contain no events for the account.
             _ if header.count == 0 => {
                 self.next = end;
                 return Ok(Progress::Consumed);
             }
-            // The events are lost, which the operator accepted.
+            // The operator has accepted the loss of these events.
             filler::KIND => {
                 self.next = end;
                 return Ok(Progress::Consumed);
@@ -449,7 +451,7 @@ impl ChunkBuilder {
             if batch.is_empty() {
                 continue;
             }
-            // At least one batch, or a batch larger than the limit could never be read.
+            // Always accept the first batch. Otherwise a batch larger than the limit could never be read.
             self.bytes += batch.size_bytes() as u64;
             if !self.batches.is_empty() && self.bytes > self.bytes_max {
                 return Ok(Progress::ChunkFull);
@@ -475,7 +477,7 @@ mod tests {
     };
 
     #[test]
-    fn command_after_entries_of_other_accounts_that_the_index_skipped_is_no_damage() {
+    fn command_after_skipped_entries_is_not_data_loss() {
         let header = |kind, base_offset, count| fanfare_log::FrameHeader {
             kind,
             position: fanfare_log::Position::default(),

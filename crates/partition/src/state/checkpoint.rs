@@ -1,4 +1,4 @@
-//! The accumulated state as bytes: versioned, self-contained, the same on every replica of the same log.
+//! The checkpoint format for accumulated state. It is versioned, self-contained and identical on every replica.
 //!
 //! ```text
 //! version u16 | stream u8 (1 events, 2 dead letters) | log start u64 | frontier u64 | last time u64 | anchor? (position 24, next offset u64)
@@ -12,8 +12,8 @@
 //! count u32, per range of withdrawn dead letters, ascending: start u64, end u64
 //! count u32, per subscription, ascending: subscription 16, redriven u64, purged u64
 //! ```
-//! Counters and records are encoded as in [`crate::state::command`]. State derived from the log is not part of it, except the
-//! last time, which may stem from an entry that is no longer kept.
+//! Counters and records are encoded as in [`crate::state::command`]. Derived state is not included, except for the last
+//! timestamp, which may come from an entry that has been trimmed.
 
 use fanfare_codec::{Malformed, Reader, Writer};
 use fanfare_model::{AccountId, Offset, Stream, SubscriptionId, Timestamp};
@@ -31,12 +31,12 @@ use crate::{
 };
 
 const VERSION: u16 = 5;
-/// An idle subscription with one event type.
+/// Typical encoded size of an idle subscription with one event type.
 const LEDGER_BYTES_USUAL: usize = 152;
 
 impl PartitionState {
     pub(crate) fn checkpoint(&self) -> Vec<u8> {
-        // A buffer that doubles would leave as much garbage as the checkpoint has bytes.
+        // Preallocate, because growing by doubling would discard about as many bytes as the checkpoint contains.
         let mut out = Writer::with_capacity(self.ledgers.len() * LEDGER_BYTES_USUAL);
         out.u16(VERSION)
             .u8(self.retained.stream().number())
@@ -59,7 +59,7 @@ impl PartitionState {
         out.finish()
     }
 
-    /// The state that [`Self::checkpoint`] wrote; derived state begins at the anchor.
+    /// Decodes the output of [`Self::checkpoint`]. Derived state starts at the anchor.
     pub(crate) fn restored(bytes: &[u8], stream: Stream) -> Result<Self, CodecError> {
         let mut fields = Reader::new(bytes, "checkpoint");
         let version = fields.u16()?;

@@ -1,4 +1,4 @@
-//! Control commands: the changes of a partition's accumulated state, each one frame of the log.
+//! Control commands, which change a partition's accumulated state. Each command is one log frame.
 //!
 //! ```text
 //! version u16 | command u8 | fields, little-endian
@@ -15,7 +15,7 @@
 //! 6 advance redrive term u64 | id 16 | position u64 | count u32, offsets u64 | stayed u64 | failure text?
 //! 7 cancel redrive  id 16 | account 16
 //! ```
-//! `x?` is a byte 0, or a byte 1 and x.
+//! `x?` is an optional value: either a 0 byte, or a 1 byte followed by `x`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -28,7 +28,7 @@ use crate::{
     RecordChange, RedriveKind, RedriveProgress, SinkOutage, StartRedrive,
 };
 
-/// Kind of the frames that hold a control command.
+/// The frame kind for control commands.
 pub(crate) const KIND: u8 = 2;
 const VERSION: u16 = 3;
 /// Encoded size of a parked key.
@@ -63,7 +63,7 @@ pub(crate) enum Command {
     Redrive(RedriveCommand),
 }
 
-/// A change of the redrives.
+/// A command that starts, advances or cancels a redrive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RedriveCommand {
     Start(StartRedrive),
@@ -78,7 +78,7 @@ pub(crate) enum RedriveCommand {
     },
 }
 
-/// Start of an attachment. A time comes with the offset that the leader resolved it to, which is clamped when applied.
+/// Where an attachment starts. The leader resolves a time to an offset, which is clamped when the command is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Start {
     Next,
@@ -221,7 +221,7 @@ pub(crate) fn encode_counters(out: &mut Writer, counters: &Counters) {
     encode_settled(out, &counters.settled);
 }
 
-/// Refuses counters that settled more than they matched.
+/// Decodes counters, and fails if more events are settled than matched.
 pub(crate) fn decode_counters(fields: &mut Reader<'_>) -> Result<Counters, CodecError> {
     let counters = Counters { matched: fields.u64()?, settled: decode_settled(fields)? };
     let settled = counters.settled.values().try_fold(0_u64, |sum, &events| sum.checked_add(events));

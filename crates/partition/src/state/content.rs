@@ -1,4 +1,4 @@
-//! The content of a frame, as far as the state needs it.
+//! Decodes the parts of a frame that the state needs.
 
 use fanfare_log::{Frame, FrameHeader};
 
@@ -15,7 +15,8 @@ pub(super) enum FrameContent {
 }
 
 impl FrameContent {
-    /// Commands are decoded in both modes of applying: an unknown one fails the group where it is first read.
+    /// Decodes a frame. Commands are also decoded during replay, so an unknown one fails the group as soon as it is
+    /// read.
     pub(super) fn decode(frame: &Frame) -> Result<Self, ApplyError> {
         let FrameHeader { kind, position, .. } = frame.header;
         let index = position.index;

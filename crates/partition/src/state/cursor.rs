@@ -1,12 +1,12 @@
-//! Vocabulary of subscriptions in a partition: attachments, cursors, outcomes and their counters.
+//! Types for tracking subscriptions in a partition: attachments, cursors, outcomes and counters.
 //!
-//! The rules are in [`crate::state`].
+//! The state transitions are defined in [`crate::state`].
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use fanfare_model::{AccountId, KeyHash, Offset, StartAt, SubscriptionId, Timestamp};
 
-/// A subscription as this partition knows it: set by [`Attach`] in the partition's own log, effective at `from`.
+/// A subscription's registration in this partition. Created by an [`Attach`] command and effective from `from`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attachment {
     pub subscription: SubscriptionId,
@@ -14,15 +14,17 @@ pub struct Attachment {
     pub epoch: u64,
     /// Events at or above it are matched.
     pub from: Offset,
-    /// At least one, strictly ascending; each is in force up to the `from` of the next one. A filter is kept until
-    /// everything below its end is matched and settled, so that an event read again is matched as it was before.
+    /// Non-empty and strictly ascending by offset. Each filter applies up to the next one's `from`. It is kept until
+    /// all events in its range are matched and settled, so that rereading an event gives the same match result.
     pub filters: Arc<[AttachedFilter]>,
-    /// None: the fan-out matches it, and everything of `from..frontier` is matched and counted.
+    /// How far the subscription has caught up.
     ///
-    /// Some(m): it started in the past ([`StartAt::Earliest`], [`StartAt::Time`]) and catches up by its own reading:
-    /// only `from..m` is matched and counted. The fan-out leaves it out until a [`CursorAdvance`] takes it to the new
-    /// frontier exactly; from then on it is None. So an advance that was on its way when the subscription was
-    /// attached can pass over it without losing an event.
+    /// `None` means that the fan-out matches events for it, and all of `from..frontier` has been matched and counted.
+    ///
+    /// `Some(m)` means that it started in the past ([`StartAt::Earliest`], [`StartAt::Time`]) and is catching up with
+    /// its own reader. Only `from..m` has been matched and counted. The fan-out ignores it until a [`CursorAdvance`]
+    /// brings it exactly to the new frontier, which resets this to `None`. An advance that was already in flight when
+    /// the subscription was attached therefore cannot make it miss events.
     pub matched_to: Option<Offset>,
 }
 
@@ -43,56 +45,62 @@ pub struct AttachedFilter {
     pub filter: Arc<[u8]>,
 }
 
-/// Attaches a subscription, or changes its filter or its start.
+/// Attaches a subscription, or changes its filter or start position.
 ///
-/// - Not attached: begins at `start`.
-/// - Attached under a lower epoch: what is pending is cancelled ([`Reason::Repointed`]) and it begins anew at `start`.
-/// - Attached under the same epoch and a lower filter revision: the filter changes for events from here on, the
-///   cursor stays. Refused ([`Refusal::Filter`](crate::Refusal::Filter)) while too many earlier filters are needed.
-/// - Attached under the same epoch and this or a higher filter revision: nothing changes.
+/// The effect depends on the current attachment:
+/// - If there is none, the subscription begins at `start`.
+/// - If it has a lower epoch, pending events are cancelled ([`Reason::Repointed`]) and the subscription restarts at
+///   `start`.
+/// - If it has the same epoch and a lower filter revision, the new filter applies to future events and the cursor is
+///   kept. This fails with [`Refusal::Filter`](crate::Refusal::Filter) if too many earlier filters are still needed.
+/// - If it has the same epoch and the same or a higher filter revision, nothing changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attach {
     pub subscription: SubscriptionId,
     pub account: AccountId,
     pub epoch: u64,
     pub filter_revision: u64,
-    /// The encoded filter. The partition keeps it and never reads it.
+    /// The encoded filter, which is opaque to the partition.
     pub filter: Arc<[u8]>,
     pub start: StartAt,
 }
 
-/// The unsettled events of one subscription below the frontier. No record means that nothing is pending.
+/// A subscription's unsettled events below the frontier. A subscription with nothing pending has no record.
 ///
-/// Pending = `window` + every matching event in `read_to..frontier` (`read_to..matched_to` while catching up) + of each
-/// parked key every matching event from its `from` to `read_to`. Lists are sorted and bounded by the delivery window.
+/// The pending events are:
+/// - the offsets in `window`,
+/// - every matching event in `read_to..frontier` (`read_to..matched_to` while catching up), and
+/// - for each parked key, every matching event from its `from` up to `read_to`.
+///
+/// Both lists are sorted and bounded by the delivery window.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CursorRecord {
-    /// Exclusive end of what was read into the window or parked; <= frontier (<= `matched_to` while catching up).
-    /// Never moves back.
+    /// Exclusive end of the events that have been read into the window or parked. It never decreases and never exceeds
+    /// the frontier (or `matched_to` while catching up).
     pub read_to: Offset,
     /// Unsettled offsets below `read_to` that belong to no parked key, strictly ascending.
     pub window: Vec<Offset>,
     /// Strictly ascending by key hash.
     pub parked: Vec<ParkedKey>,
-    /// None: the sink takes events.
+    /// `None` if the sink is accepting events.
     pub outage: Option<SinkOutage>,
 }
 
-/// A sink that is not sent to, as the subscription saw it last: a new leader begins with a probe.
+/// The last recorded state of a sink outage. It lets a new leader start with a probe instead of resuming delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SinkOutage {
-    /// Revision of the sink in the catalog. The time that an earlier revision named says nothing of a later one.
+    /// The sink's catalog revision. A retry delay requested under one revision does not apply to later ones.
     pub sink_revision: u64,
     pub reason: OutageReason,
-    /// Time since its begin, when this was written.
+    /// Duration of the outage when this record was written.
     pub age_ms: u64,
-    /// Probes that have failed.
+    /// Number of failed probes.
     pub probes: u32,
-    /// Remaining of the time that the sink named, when this was written.
+    /// What remained of the sink's requested retry delay when this record was written.
     pub retry_after_ms: u64,
 }
 
-/// The reason why a sink is not sent to. Numbers are stored.
+/// The reason why delivery to a sink is suspended. The discriminants are persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum OutageReason {
@@ -109,21 +117,21 @@ impl OutageReason {
     }
 }
 
-/// A key whose oldest pending event fails.
+/// A key whose oldest pending event is failing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParkedKey {
     pub key: KeyHash,
-    /// The failing event; all of the key's events from here are pending.
+    /// Offset of the failing event. All later events with this key are also pending.
     pub from: Offset,
-    /// Made so far for the event at `from`.
+    /// Number of delivery attempts for the event at `from`.
     pub attempts: u32,
-    /// Remaining when this was written.
+    /// Time until the next attempt when this record was written.
     pub retry_in_ms: u64,
-    /// Matching events of this key from `from` to `read_to`, inclusive of the failing one.
+    /// Number of matching events with this key in `from..read_to`, including the failing one.
     pub pending: u64,
 }
 
-/// The final outcome of a matched event. Numbers are stored.
+/// The final outcome of a matched event. Its numeric encoding is persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Outcome {
     Delivered,
@@ -154,7 +162,7 @@ impl Outcome {
     }
 }
 
-/// The reason for settling an event otherwise than by delivery. Numbers are stored.
+/// The reason why an event was settled without being delivered. The discriminants are persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Reason {
@@ -166,7 +174,7 @@ pub enum Reason {
     Deleted = 6,
     Repointed = 7,
     TooLarge = 8,
-    /// The event was matched, and cannot be read again.
+    /// The event was matched but can no longer be read.
     Unreadable = 9,
 }
 
@@ -199,19 +207,19 @@ impl Reason {
         }
     }
 
-    /// The reason stored as `number`; None if this version knows none.
+    /// Returns the reason stored as `number`, or `None` if this version does not recognize it.
     #[must_use]
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|&reason| reason as u8 == number)
     }
 }
 
-/// Moves the frontier and cursors. One entry for all subscriptions of the partition; applied whole or refused whole.
+/// Atomically advances the frontier and the cursors of a partition's subscriptions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Advance {
-    /// >= the current frontier, <= the high watermark.
+    /// Must be between the current frontier and the high watermark, inclusive.
     pub frontier: Offset,
-    /// Each subscription at most once. One that is left out matched nothing and settled nothing.
+    /// At most one per subscription. Omitted subscriptions matched and settled nothing.
     pub cursors: Vec<CursorAdvance>,
 }
 
@@ -219,34 +227,34 @@ pub struct Advance {
 pub struct CursorAdvance {
     pub subscription: SubscriptionId,
     pub epoch: u64,
-    /// Events newly matched: of old frontier..new frontier, or, catching up, of its old `matched_to` to the new one.
+    /// Number of events matched between the old and new frontier, or the old and new `matched_to` while catching up.
     pub matched: u64,
-    /// None for a subscription that the fan-out matches, and for one catching up that counted nothing new.
-    /// Some(m), m <= the new frontier, only for one catching up; m == the new frontier joins it to the fan-out.
+    /// The new catch-up position, which must not exceed the new frontier. Reaching the frontier joins the subscription
+    /// to the fan-out. `None` if the subscription is not catching up or has made no progress.
     pub matched_to: Option<Offset>,
-    /// By outcome; numbers are of events.
+    /// Number of newly settled events per outcome.
     pub settled: BTreeMap<Outcome, u64>,
-    /// None = nothing pending; the record before is dropped.
+    /// `None` means that nothing is pending, and removes the previous record.
     pub record: Option<RecordChange>,
 }
 
-/// A new record, told by its difference from the one before: the window is replaced, the parked keys are changed. A
-/// record that was dropped, or none yet, has no parked keys.
+/// An update to a cursor record. It replaces the window and applies a delta to the parked keys. If there is no previous
+/// record, the delta applies to an empty set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecordChange {
     /// As in [`CursorRecord`].
     pub read_to: Offset,
     /// As in [`CursorRecord`].
     pub window: Vec<Offset>,
-    /// Keys that are parked newly or otherwise than before, strictly ascending by key hash.
+    /// Keys that are newly parked or have changed, strictly ascending by key hash.
     pub parked: Vec<ParkedKey>,
-    /// Keys that were parked and are no more, strictly ascending.
+    /// Keys that are no longer parked, strictly ascending.
     pub released: Vec<KeyHash>,
     /// As in [`CursorRecord`].
     pub outage: Option<SinkOutage>,
 }
 
-/// Over the life of a subscription in this partition, through all its epochs.
+/// Event counts for a subscription in this partition, accumulated over all of its epochs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     pub matched: u64,
@@ -254,22 +262,22 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// matched - settled
+    /// Returns the number of events that are matched but not settled.
     #[must_use]
     pub fn pending(&self) -> u64 {
         self.matched - self.settled.values().sum::<u64>()
     }
 }
 
-/// Counters of a subscription that is attached, or was.
+/// The counters of an attached or detached subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubscriptionCounters {
     pub counters: Counters,
-    /// None: it is attached.
+    /// `None` while the subscription is attached.
     pub detach_time: Option<Timestamp>,
 }
 
-/// The state that delivery begins from; read once when leadership begins.
+/// The state from which delivery resumes. Read once when a replica becomes the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeliveryState {
     pub frontier: Offset,

@@ -1,5 +1,7 @@
-//! One subscription's cursor as the state machine keeps it: changed in place, with the sums and the order that the checks
-//! of an advance and of a trim ask for. No question costs more for a cursor of many parked keys.
+//! The state machine's representation of a cursor.
+//!
+//! It is updated in place and maintains the totals and ordering needed to validate advances and trims, so that
+//! validation never scans all parked keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,26 +25,26 @@ impl CursorLedger {
         self.read_to
     }
 
-    /// Pending events that the record names: those of the window and of parked keys.
+    /// Returns the number of pending events that are in the window or belong to parked keys.
     pub(crate) fn named_events(&self) -> u64 {
         (self.window.len() as u64).saturating_add(self.parked_events)
     }
 
-    /// The oldest offset that the record names; None if it names none.
+    /// Returns the lowest offset in the window or among the parked keys.
     pub(crate) fn first_named(&self) -> Option<Offset> {
         let parked = self.by_from.first().map(|(from, _)| *from);
         self.window.first().copied().into_iter().chain(parked).min()
     }
 
-    /// [`Self::named_events`] after the change.
+    /// Returns what [`Self::named_events`] would be after the change.
     ///
     /// # Errors
-    /// If the change releases a key that is not parked or that it parks, or names more events than there can be.
+    /// If the change releases a key that is not parked, both parks and releases a key, or overflows the count.
     pub(crate) fn named_events_after(&self, change: &RecordChange) -> Result<u64, Refusal> {
         let mut parked_events = self.parked_events;
         for key in &change.released {
-            let is_parked_anew = change.parked.binary_search_by_key(key, |parked| parked.key).is_ok();
-            let Some(before) = self.parked.get(key).filter(|_| !is_parked_anew) else {
+            let is_parked_again = change.parked.binary_search_by_key(key, |parked| parked.key).is_ok();
+            let Some(before) = self.parked.get(key).filter(|_| !is_parked_again) else {
                 return Err(Refusal::Accounting);
             };
             parked_events = parked_events.checked_sub(before.pending).ok_or(Refusal::Accounting)?;
@@ -57,7 +59,7 @@ impl CursorLedger {
         parked_events.checked_add(change.window.len() as u64).ok_or(Refusal::Accounting)
     }
 
-    /// Makes a change that was checked.
+    /// Applies a change that has been validated.
     pub(crate) fn change(&mut self, read_to: Offset, change: RecordChange) {
         self.read_to = read_to;
         self.window = change.window;
@@ -80,7 +82,7 @@ impl CursorLedger {
         }
     }
 
-    /// The ledger of a record from a checkpoint.
+    /// Builds the ledger from a checkpointed record.
     pub(crate) fn restored(record: CursorRecord) -> Result<Self, CodecError> {
         let CursorRecord { read_to, window, parked, outage } = record;
         if !parked.is_sorted_by(|one, other| one.key < other.key) {

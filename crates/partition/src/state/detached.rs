@@ -1,4 +1,4 @@
-//! Final counters of subscriptions that were detached: kept for a while, so that people can read them.
+//! Keeps the final counters of detached subscriptions for a limited time, so that users can still query them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,18 +10,18 @@ use crate::{
     state::command::{decode_counters, encode_counters},
 };
 
-/// Age from which counters are forgotten: a day more than they are shown, so that no partition forgets them earlier than
-/// another one shows them.
+/// Age at which counters are dropped. It is one day longer than they are shown, so that no partition drops them while
+/// another still reports them.
 const AGE_MAX_MS: u64 = 8 * 24 * 3_600_000;
-/// Subscriptions of one account that are kept; its oldest is forgotten first.
+/// Maximum number of subscriptions per account. The oldest is evicted first.
 const PER_ACCOUNT_MAX: usize = 200;
-/// Subscriptions that are kept. The account with the most of them loses its oldest.
+/// Maximum number of subscriptions in total. The account that has the most loses its oldest.
 const DETACHED_MAX: usize = 4_000;
 
-/// All replicas forget the same counters: by the time of entries, and by count.
+/// Eviction depends only on entry timestamps and counts, so all replicas evict the same counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct DetachedSubscriptions {
-    /// In order of time; none is empty.
+    /// Each account's subscriptions, oldest first.
     accounts: BTreeMap<AccountId, VecDeque<DetachedSubscription>>,
 }
 
@@ -56,8 +56,8 @@ impl DetachedSubscriptions {
         kept.push_back(new);
     }
 
-    /// The counters that the subscription had when it was detached, which go on; refused for an epoch below the detached
-    /// one.
+    /// Removes and returns a subscription's counters so that it can be reattached. Fails if `epoch` is lower than the
+    /// epoch it was detached with.
     pub(super) fn take(
         &mut self,
         account: AccountId,
@@ -88,7 +88,7 @@ impl DetachedSubscriptions {
         Some(SubscriptionCounters { counters: detached.counters.clone(), detach_time: Some(detached.time) })
     }
 
-    /// Subscriptions of the account in order of time.
+    /// Returns the account's subscriptions, oldest first.
     pub(super) fn of_account(&self, account: AccountId) -> impl Iterator<Item = SubscriptionId> {
         self.accounts.get(&account).into_iter().flatten().map(|detached| detached.subscription)
     }
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn an_account_that_deletes_much_takes_no_others_counters() {
+    fn many_deletions_do_not_evict_other_accounts_counters() {
         let mut all = DetachedSubscriptions::default();
         all.insert(account(0), detached(0, 1));
         for number in 1..=PER_ACCOUNT_MAX + 1 {
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_are_forgotten_by_age() {
+    fn counters_expire() {
         let mut all = DetachedSubscriptions::default();
         all.insert(account(0), detached(0, 1_000));
         all.insert(account(1), detached(1, 1_000 + AGE_MAX_MS));

@@ -1,28 +1,28 @@
-//! Vocabulary of redrives: work on the dead letters that a partition of `dead-letters` stores.
+//! Types for redrives, which redeliver or purge the dead letters in a `dead-letters` partition.
 //!
-//! The rules are in [`crate::state`].
+//! The state transitions are defined in [`crate::state`].
 
 use std::sync::Arc;
 
 use fanfare_model::{AccountId, Offset, RedriveId, SubscriptionId, Timestamp};
 
-/// The purpose of a redrive. Numbers are stored.
+/// What a redrive does. The discriminants are persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum RedriveKind {
-    /// The events go to the sink of their subscription again.
+    /// Redelivers the events to their subscription's sink.
     Deliver = 1,
-    /// The dead letters are removed, and their events are given up for good.
+    /// Discards the dead letters permanently.
     Purge = 2,
 }
 
-/// The state of a redrive. Numbers are stored.
+/// The state of a redrive. The discriminants are persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum RedriveState {
     Running = 1,
     Done = 2,
-    /// Dead letters that were withdrawn before stay so; all others are as before.
+    /// Dead letters that were already withdrawn stay withdrawn. The others are unaffected.
     Cancelled = 3,
 }
 
@@ -33,11 +33,11 @@ pub struct StartRedrive {
     pub account: AccountId,
     pub subscription: SubscriptionId,
     pub kind: RedriveKind,
-    /// The encoded choice of dead letters, of 32 KiB at most. The partition keeps it and never reads it.
+    /// The encoded dead letter filter, at most 32 KiB. It is opaque to the partition.
     pub filter: Arc<[u8]>,
 }
 
-/// A redrive as it is replicated.
+/// The replicated state of a redrive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Redrive {
     pub start: StartRedrive,
@@ -45,32 +45,32 @@ pub struct Redrive {
     pub created: Timestamp,
     /// Time of the last progress.
     pub updated: Timestamp,
-    /// Below, every chosen dead letter is withdrawn or stays.
+    /// Every selected dead letter below this offset has been processed.
     pub position: Offset,
-    /// Dead letters from here on came later.
+    /// The end of the log when the redrive started. Later dead letters are not included.
     pub end: Offset,
-    /// Dead letters that left the list.
+    /// Number of dead letters removed from the queue.
     pub withdrawn: u64,
-    /// Chosen dead letters below `position` that stay.
+    /// Number of selected dead letters below `position` that remain in the queue.
     pub stayed: u64,
-    /// The last answer that made a dead letter stay; cut to 256 bytes.
+    /// The most recent response that left a dead letter in the queue, truncated to 256 bytes.
     pub last_failure: String,
 }
 
-/// Moves a running redrive. It is done when `position` is its end.
+/// Progress of a running redrive. The redrive is done when `position` reaches its end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedriveProgress {
     pub id: RedriveId,
-    /// Never moves back.
+    /// Never decreases.
     pub position: Offset,
-    /// Dead letters that leave the list, ascending. One that has left before does not count again.
+    /// Dead letters to remove from the queue, ascending. Those already removed are not counted again.
     pub withdrawn: Vec<Offset>,
     pub stayed: u64,
-    /// None: as before.
+    /// `None` keeps the previous value.
     pub last_failure: Option<String>,
 }
 
-/// Dead letters of one subscription that left the list, by reason.
+/// The number of a subscription's dead letters that were removed from the queue, by reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Withdrawals {
     pub redriven: u64,

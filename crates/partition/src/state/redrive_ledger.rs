@@ -1,7 +1,7 @@
-//! The redrives of a partition, and the dead letters that left the list.
+//! Tracks a partition's redrives and the dead letters that they have withdrawn from the queue.
 //!
-//! A dead letter leaves the list by its offset, and its bytes stay in the log until retention trims them. Offsets are kept
-//! as ranges, so that a purge of everything takes little memory.
+//! Withdrawing a dead letter only records its offset. Its bytes stay in the log until retention trims them. Offsets are
+//! stored as ranges, so a full purge uses little memory.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -15,27 +15,27 @@ use crate::{
     state::command::{RedriveCommand, decode_start, encode_start},
 };
 
-/// Redrives that are kept, running or ended. Those that ended first are forgotten first.
+/// Maximum number of running and ended redrives. The one that ended first is evicted first.
 const REDRIVES_MAX: usize = 1_000;
-/// Redrives of one account that run at once.
+/// Maximum number of concurrent redrives per account.
 const RUNNING_MAX: usize = 100;
-/// Subscriptions whose numbers are kept.
+/// Maximum number of subscriptions with withdrawal counts.
 const COUNTED_MAX: usize = 10_000;
 const FILTER_BYTES_MAX: usize = 32 << 10;
 const FAILURE_BYTES_MAX: usize = 256;
-/// Dead letters that one command withdraws.
+/// Maximum number of dead letters that one command can withdraw.
 const WITHDRAWN_MAX: usize = 4_096;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Redrives {
     redrives: BTreeMap<RedriveId, Redrive>,
-    /// Start and exclusive end of ranges that do not touch.
+    /// Maps the start of each withdrawn range to its exclusive end. Ranges never overlap or touch.
     withdrawn: BTreeMap<Offset, Offset>,
     counts: BTreeMap<SubscriptionId, Withdrawals>,
 }
 
 impl Redrives {
-    /// `retained` are the offsets in the log.
+    /// Applies a command. `retained` is the range of offsets in the log.
     pub(super) fn execute(
         &mut self,
         command: RedriveCommand,
@@ -55,7 +55,7 @@ impl Redrives {
         }
     }
 
-    /// A repeat of a start changes nothing.
+    /// Starts a redrive. Idempotent.
     fn start(
         &mut self,
         start: StartRedrive,
@@ -71,7 +71,7 @@ impl Redrives {
         }
         let running = || self.running().filter(|redrive| redrive.start.account == start.account);
         let is_busy = running().any(|redrive| redrive.start.subscription == start.subscription);
-        if is_busy || running().count() >= RUNNING_MAX || !self.make_room() {
+        if is_busy || running().count() >= RUNNING_MAX || !self.evict_if_full() {
             return Err(Refusal::Redrive);
         }
         let state = if position < end { RedriveState::Running } else { RedriveState::Done };
@@ -90,8 +90,8 @@ impl Redrives {
         Ok(redrive)
     }
 
-    /// Forgets the redrive that ended first, if there are too many. False if all run.
-    fn make_room(&mut self) -> bool {
+    /// If the ledger is full, evicts the redrive that ended first. Returns false if all of them are still running.
+    fn evict_if_full(&mut self) -> bool {
         if self.redrives.len() < REDRIVES_MAX {
             return true;
         }
@@ -103,7 +103,7 @@ impl Redrives {
     fn advance(&mut self, progress: RedriveProgress, now: Timestamp) -> Result<(), Refusal> {
         let RedriveProgress { id, position, withdrawn, stayed, last_failure } = progress;
         let Some(redrive) = self.redrives.get(&id) else { return Err(Refusal::Redrive) };
-        // Dead letters that were delivered by the time of a cancellation still leave the list.
+        // Dead letters that were delivered before a cancellation must still be withdrawn.
         let moves = match redrive.state {
             RedriveState::Running => true,
             RedriveState::Cancelled => position == redrive.position && stayed == 0,
@@ -122,7 +122,7 @@ impl Redrives {
             return Err(Refusal::Accounting);
         }
         let newly = withdrawn.into_iter().filter(|offset| self.withdraw(*offset)).count() as u64;
-        let redrive = self.redrives.get_mut(&id).expect("the redrive was looked at");
+        let redrive = self.redrives.get_mut(&id).expect("the redrive was found above");
         redrive.withdrawn += newly;
         redrive.stayed += stayed;
         (redrive.position, redrive.updated) = (position, now);
@@ -140,7 +140,7 @@ impl Redrives {
         Ok(())
     }
 
-    /// One that has ended stays as it is.
+    /// Cancels a redrive. Does nothing if it has already ended.
     fn cancel(&mut self, id: RedriveId, account: AccountId, now: Timestamp) -> Result<Redrive, Refusal> {
         let redrive = self.redrives.get_mut(&id).filter(|redrive| redrive.start.account == account);
         let redrive = redrive.ok_or(Refusal::Redrive)?;
@@ -150,7 +150,7 @@ impl Redrives {
         Ok(redrive.clone())
     }
 
-    /// Everything below `to` has left the log.
+    /// Drops the withdrawn ranges below `to`, the new log start.
     pub(super) fn trim(&mut self, to: Offset) {
         let mut kept = self.withdrawn.split_off(&to);
         if let Some((_, end)) = self.withdrawn.pop_last().filter(|(_, end)| *end > to) {
@@ -181,7 +181,7 @@ impl Redrives {
 
     fn count(&mut self, subscription: SubscriptionId, kind: RedriveKind, letters: u64) {
         if self.counts.len() >= COUNTED_MAX && !self.counts.contains_key(&subscription) {
-            // All replicas forget the same one.
+            // Evict by key order, so that all replicas evict the same subscription.
             self.counts.pop_first();
         }
         let counts = self.counts.entry(subscription).or_default();
@@ -191,7 +191,7 @@ impl Redrives {
         }
     }
 
-    /// False if the dead letter has left before.
+    /// Withdraws a dead letter. Returns false if it was already withdrawn.
     fn withdraw(&mut self, offset: Offset) -> bool {
         if self.is_withdrawn(offset) {
             return false;
@@ -308,9 +308,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_withdrawn_letter_counts_once_and_is_forgotten_only_by_a_trim(steps in steps()) {
+        fn withdrawn_dead_letters_count_once_and_are_kept_until_trimmed(steps in steps()) {
             let mut redrives = Redrives::default();
-            // Every letter that ever left, and where the log begins.
+            // The model: every dead letter ever withdrawn, and the log start.
             let (mut gone, mut log_start) = (BTreeSet::new(), 0);
             for step in steps {
                 let before = redrives.clone();
@@ -329,7 +329,7 @@ mod tests {
                             RedriveProgress { id, position, withdrawn: offsets, stayed, last_failure: None };
                         match redrives.advance(progress, Timestamp(2)) {
                             Ok(()) => gone.extend(withdrawn.into_iter().filter(|offset| *offset >= log_start)),
-                            Err(_) => prop_assert_eq!(&redrives, &before, "a refused command changed something"),
+                            Err(_) => prop_assert_eq!(&redrives, &before, "a rejected command changed the state"),
                         }
                     }
                     Step::Cancel { number } => {

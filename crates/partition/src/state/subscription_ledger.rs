@@ -1,9 +1,9 @@
-//! One subscription's ledger in one partition: the changes that an advance may make to it, and the first offset that the
-//! log must keep for it.
+//! A subscription's ledger in one partition. Validates advances and determines the first offset that the log must keep
+//! for the subscription.
 //!
-//! An event that was matched and counted is in exactly one place: settled under an outcome, named by the record (the
-//! window, or a parked key), or unread, at or above the record's `read_to`. An advance states the new numbers of all
-//! these places, and is refused unless they add up.
+//! Every matched event is in exactly one of three states: settled with an outcome, listed in the record (in the window
+//! or under a parked key), or unread (at or above the record's `read_to`). An advance is rejected unless its counts for
+//! these states add up.
 
 use fanfare_model::Offset;
 
@@ -14,18 +14,18 @@ use crate::{
 
 /// Largest encoded filter in bytes.
 pub(crate) const FILTER_BYTES_MAX: usize = 32 << 10;
-/// Filters of one attachment that are needed at once: changes with unsettled events between them.
+/// Maximum number of filters per attachment. An old filter is needed until all events in its range are settled.
 pub(crate) const FILTERS_MAX: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SubscriptionLedger {
     pub(crate) attachment: Attachment,
     pub(crate) counters: Counters,
-    /// None: nothing is pending.
+    /// `None` if nothing is pending.
     pub(crate) cursor: Option<Box<CursorLedger>>,
 }
 
-/// An advance that was found to add up, without its record.
+/// A validated advance, without its record.
 #[derive(Debug)]
 pub(crate) struct CheckedAdvance {
     counters: Counters,
@@ -34,7 +34,7 @@ pub(crate) struct CheckedAdvance {
     read_to: Option<Offset>,
 }
 
-/// The events that an advance counts: `from..to`. Those below `from` were counted before.
+/// The range `from..to` in which an advance counts matches. Events below `from` were already counted.
 #[derive(Clone, Copy)]
 struct CountedRange {
     from: Offset,
@@ -42,10 +42,10 @@ struct CountedRange {
 }
 
 impl SubscriptionLedger {
-    /// The changes that `cursor` makes when it goes from the old frontier to the new one.
+    /// Validates `cursor` for a move from `frontier` to `new_frontier` and returns the resulting changes.
     ///
     /// # Errors
-    /// If the advance is of another epoch, moves something back, or does not add up.
+    /// If the advance has the wrong epoch, moves a position backwards, or has inconsistent counts.
     pub(crate) fn check_advance(
         &self,
         cursor: &CursorAdvance,
@@ -73,7 +73,7 @@ impl SubscriptionLedger {
         Ok(CheckedAdvance { counters, matched_to, read_to })
     }
 
-    /// Makes the changes of an advance that was checked against this very ledger.
+    /// Applies an advance that was validated against this ledger's current state.
     pub(crate) fn advance(&mut self, checked: CheckedAdvance, record: Option<RecordChange>) {
         let CheckedAdvance { counters, matched_to, read_to } = checked;
         self.counters = counters;
@@ -101,8 +101,8 @@ impl SubscriptionLedger {
         }
     }
 
-    /// The new record's `read_to`, if the record accounts for `pending` events and moves nothing back; None if nothing
-    /// is left to record.
+    /// Checks that the record accounts for `pending` events and moves nothing backwards. Returns its `read_to`, or
+    /// `None` if nothing is pending.
     fn check_record(
         &self,
         record: &RecordChange,
@@ -117,7 +117,8 @@ impl SubscriptionLedger {
         if pending == 0 {
             return if named == 0 { Ok(None) } else { Err(Refusal::Accounting) };
         }
-        // With nothing pending before, every event counted before is settled, read by the delivery task or not.
+        // If nothing was pending, all previously counted events are settled, whether or not the delivery task read
+        // them.
         let (read_to, oldest) = match &self.cursor {
             Some(old) if record.read_to < old.read_to() => return Err(Refusal::Position),
             Some(old) => (record.read_to, old.first_named().unwrap_or_else(|| old.read_to())),
@@ -126,7 +127,7 @@ impl SubscriptionLedger {
         if read_to > counted.to || !record.is_within(oldest, read_to) {
             return Err(Refusal::Position);
         }
-        // A parked key that is not changed goes on to fit, as `read_to` never moves back.
+        // Unchanged parked keys need no check, because `read_to` never decreases.
         let parked_fit =
             record.parked.iter().all(|key| 0 < key.pending && key.pending <= read_to.since(key.from));
         let unread = pending.checked_sub(named).ok_or(Refusal::Accounting)?;
@@ -136,10 +137,10 @@ impl SubscriptionLedger {
         Ok(Some(read_to))
     }
 
-    /// Makes `new` the newest filter, in force from its offset on.
+    /// Adds `new` as the newest filter, effective from its offset.
     pub(crate) fn change_filter(&mut self, new: AttachedFilter) -> Result<(), Refusal> {
         let mut filters = self.attachment.filters.to_vec();
-        // A filter that took effect at this very offset never matched an event.
+        // A filter that took effect at this same offset has never matched an event.
         filters.pop_if(|last| last.from == new.from && last.filter != new.filter);
         let is_full = filters.len() == FILTERS_MAX;
         match filters.last_mut() {
@@ -174,7 +175,7 @@ impl SubscriptionLedger {
         self.cursor = None;
     }
 
-    /// The first offset that may hold an unsettled event of this subscription. Trims stay at or below it.
+    /// Returns the first offset that may hold an unsettled event for this subscription. A trim must not go past it.
     pub(crate) fn unsettled_from(&self, frontier: Offset) -> Offset {
         let uncounted = self.attachment.matched_to.map_or(frontier, |matched_to| matched_to.min(frontier));
         let Some(cursor) = &self.cursor else { return uncounted };
@@ -196,7 +197,7 @@ impl RecordChange {
     }
 }
 
-/// The counters with the events that `cursor` matched and settled; refused if more are settled than were matched.
+/// Returns `counters` plus the events that `cursor` matched and settled. Fails if more are settled than matched.
 fn add(counters: &Counters, cursor: &CursorAdvance) -> Result<Counters, Refusal> {
     let settled = cursor.settled.values().try_fold(0_u64, |sum, &events| sum.checked_add(events));
     let settled = settled.ok_or(Refusal::Accounting)?;

@@ -1,4 +1,4 @@
-//! The rules one by one; what holds for any sequence of commands is in [`model`].
+//! Tests of individual state transitions. [`model`] tests the properties of arbitrary command sequences.
 
 mod fillers;
 mod filters;
@@ -26,7 +26,7 @@ fn account(number: u8) -> AccountId {
     AccountId::from_bytes([number; 16])
 }
 
-/// Makes the frames of a log.
+/// Builds consecutive log frames.
 #[derive(Clone)]
 struct Script {
     next_index: u64,
@@ -87,7 +87,7 @@ impl Bench {
         Self { state: PartitionState::new(Stream::Events), script: Script::new() }
     }
 
-    /// `count` events, an entry each.
+    /// Appends `count` events, one per entry.
     fn append(&mut self, count: u64) {
         for _ in 0..count {
             let event = self.script.next_offset.to_string();
@@ -138,7 +138,7 @@ impl Bench {
                 assert_eq!(
                     self.state.checkpoint(),
                     unchanged.checkpoint(),
-                    "a refused advance changed something"
+                    "a rejected advance changed the state"
                 );
                 refused
             }
@@ -160,7 +160,7 @@ impl Bench {
     }
 }
 
-/// From where, of which revision, what.
+/// Returns each filter's start offset, revision and text.
 fn filters(attachment: &Attachment) -> Vec<(u64, u64, &str)> {
     let filters = attachment.filters.iter();
     filters
@@ -173,7 +173,7 @@ fn cursor(matched: u64, delivered: u64, record: Option<RecordChange>) -> CursorA
     CursorAdvance { subscription: subscription(1), epoch: 1, matched, matched_to: None, settled, record }
 }
 
-/// A record that parks these keys: key, from, pending.
+/// Builds a record. `parked` lists `(key, from, pending)`.
 fn record(read_to: u64, window: &[u64], parked: &[(u64, u64, u64)]) -> Option<RecordChange> {
     let parked = parked.iter().map(|&(key, from, pending)| ParkedKey {
         key: KeyHash(key),
@@ -191,7 +191,7 @@ fn releasing(keys: &[u64], record: Option<RecordChange>) -> Option<RecordChange>
     record.map(|record| RecordChange { released: keys.iter().copied().map(KeyHash).collect(), ..record })
 }
 
-/// The whole record that is kept.
+/// Returns the full stored record.
 fn kept(bench: &Bench) -> Option<RecordChange> {
     let CursorRecord { read_to, window, parked, outage } = bench.state.progress(subscription(1))?.1?;
     Some(RecordChange { read_to, window, parked, released: Vec::new(), outage })
@@ -222,7 +222,7 @@ fn attachment_begins_at_its_start_within_the_retained_log() {
 }
 
 #[test]
-fn repeated_attach_repoints_or_changes_the_filter_or_is_refused() {
+fn repeated_attach_repoints_changes_filter_or_is_rejected() {
     let mut bench = Bench::new();
     bench.attach(1, 2, 5, Start::Next).unwrap();
     bench.append(3);
@@ -261,7 +261,7 @@ fn detach_cancels_pending_events_and_keeps_the_counters() {
     assert_eq!(bench.state.counters(account(2), subscription(1)), None, "another account reads nothing");
     assert_eq!(bench.attach(1, 0, 1, Start::Next), Err(Refusal::Epoch));
     bench.attach(1, 2, 1, Start::Next).unwrap();
-    assert_eq!(bench.counters(1).0, 3, "a subscription's counters go on");
+    assert_eq!(bench.counters(1).0, 3, "the counters carry over");
     assert_eq!(bench.state.detached(account(1)), []);
 }
 
@@ -301,7 +301,7 @@ fn advance_is_applied_if_its_numbers_add_up() {
 }
 
 #[test]
-fn advance_with_wrong_numbers_is_refused() {
+fn advance_with_inconsistent_counts_is_rejected() {
     let cases = [
         ("more matched than there are", 15, cursor(6, 0, same())),
         ("matched without a move", 10, cursor(1, 0, same())),
@@ -326,7 +326,7 @@ fn advance_with_wrong_numbers_is_refused() {
 }
 
 #[test]
-fn advance_that_moves_back_or_past_the_end_is_refused() {
+fn advance_backwards_or_past_the_end_is_rejected() {
     let cases = [
         ("read_to back", cursor(0, 0, record(7, &[3, 5], &[(7, 4, 2)]))),
         ("read_to past the frontier", cursor(0, 0, record(11, &[3, 5], &[(7, 4, 2)]))),
@@ -420,7 +420,7 @@ fn catching_up_counts_for_itself_and_joins_at_the_frontier() {
 fn inflight_advance_never_skips_a_subscription_that_starts_in_the_past() {
     let mut bench = Bench::new();
     bench.append(10);
-    // The frontier stands at 0, as does the log's start; the fan-out has read to 10 without knowing the subscription.
+    // The frontier and log start are 0. The fan-out has read up to 10 before the subscription is attached.
     bench.attach(1, 1, 1, Start::Earliest).unwrap();
     bench.advance(10, vec![]).unwrap();
     assert_eq!(bench.state.attachment(subscription(1)).unwrap().matched_to, Some(Offset(0)));
@@ -451,7 +451,7 @@ fn trim_stops_at_the_first_unsettled_offset() {
 }
 
 #[test]
-fn without_attachments_a_trim_takes_the_frontier_along() {
+fn trim_without_attachments_advances_the_frontier() {
     let mut bench = Bench::new();
     bench.append(10);
     assert_eq!(bench.trim(7), Ok(Offset(7)));

@@ -1,8 +1,8 @@
-//! Retained bytes by account: added when an entry is applied, removed when a trim has passed them.
+//! Tracks retained bytes per account. Bytes are added when an entry is applied and subtracted when it is trimmed.
 //!
-//! A trim names an offset, not bytes. Sections are therefore summed up in buckets of consecutive entries, and a bucket's
-//! bytes are removed when all of it is trimmed: at most one bucket counts more than is retained. The bucket size is
-//! part of the replicated state's definition and no option: all replicas must agree on it.
+//! A trim specifies only an offset, so sizes are summed in buckets of consecutive entries, and a bucket is subtracted
+//! once all of it is trimmed. The total overestimates by at most one bucket. The bucket size is not configurable,
+//! because all replicas must agree on it.
 
 use std::collections::VecDeque;
 
@@ -15,7 +15,8 @@ use crate::{
     format::entry::{Entry, RECORD_BYTES},
 };
 
-/// A bucket takes no further entry when it holds this much. The events of a partition take many GiB, of many accounts.
+/// Returns the size at which a bucket is closed. Event partitions use large buckets because they hold many GiB from
+/// many accounts.
 fn bucket_bytes(stream: Stream) -> u64 {
     match stream {
         Stream::Events => 64 << 20,
@@ -24,7 +25,7 @@ fn bucket_bytes(stream: Stream) -> u64 {
     }
 }
 
-/// Bytes that events count for: their bodies and their lines of the table.
+/// Returns the bytes that events count towards a quota: their bodies plus their headers in the table.
 pub(crate) fn bytes_of(events: usize, body_bytes: usize) -> u64 {
     (events * RECORD_BYTES + body_bytes) as u64
 }

@@ -1,10 +1,10 @@
-//! The hash of an identity in this process's tables.
+//! Seeded hashing of event ids for the in-memory tables.
 
 use fanfare_environment::Random;
 use fanfare_model::AccountId;
 
-/// Numbers that only this process knows. Producers choose the ids and know their stored hash; without a secret they
-/// could choose ids that collide. Nothing stored or replicated depends on the seed.
+/// A per-process secret that prevents hash flooding. Producers choose event ids and can compute their stored hashes, so
+/// without a seed they could force collisions. No stored or replicated data depends on the seed.
 #[derive(Clone, Copy)]
 pub(crate) struct HashSeed(pub(super) [u64; 2]);
 
@@ -13,7 +13,7 @@ impl HashSeed {
         Self([random.next_u64(), random.next_u64()])
     }
 
-    /// Folded multiplication, as in ahash and foldhash; `id` is a good hash already.
+    /// Hashes by folded multiplication, as in ahash and foldhash. `id` is already well distributed.
     #[expect(clippy::cast_possible_truncation, reason = "the two halves of 128 bits are folded")]
     pub(super) fn hash(self, id: [u64; 2], account: [u64; 2]) -> IdentityHash {
         let factor = |half: usize| u128::from(id[half] ^ account[half] ^ self.0[half]);
@@ -37,7 +37,7 @@ impl IdentityHash {
     }
 }
 
-/// A 128-bit number as two halves, low first.
+/// Splits a 128-bit number into its low and high halves.
 #[expect(clippy::cast_possible_truncation, reason = "the two halves of 128 bits")]
 pub(super) fn halves(number: u128) -> [u64; 2] {
     [number as u64, (number >> 64) as u64]

@@ -1,4 +1,4 @@
-//! One record per remembered event, in pages, found by the low half of its offset.
+//! A paged array with one record per event in the window, indexed by the low 32 bits of the offset.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use super::hash_seed::{HashSeed, IdentityHash, halves};
 
 const PAGE_RECORDS: usize = 1024;
 
-/// The identity and body checksum of one event. 24 bytes: most of the window's memory.
+/// The id and body checksum of one event. At 24 bytes each, these records make up most of the window's memory.
 #[derive(Clone, Copy, Default)]
 pub(super) struct IdentityRecord {
     id: [u64; 2],
@@ -34,8 +34,8 @@ impl IdentityRecord {
     }
 }
 
-/// The records of the offsets `start..end`, without gaps. `low` is the low half of an offset: fewer than 2^31 records
-/// are kept, so it identifies one of them.
+/// The records for the contiguous offsets `start..end`. Holds fewer than 2^31 records, so the low 32 bits of an offset
+/// (`low`) identify a record uniquely.
 #[derive(Default)]
 pub(super) struct IdentityLog {
     pages: VecDeque<Box<[IdentityRecord]>>,
@@ -44,7 +44,7 @@ pub(super) struct IdentityLog {
 }
 
 impl IdentityLog {
-    /// An empty log whose first record will be that of offset `start`.
+    /// Creates an empty log that begins at offset `start`.
     pub(super) fn from(start: Offset) -> Self {
         Self { pages: VecDeque::new(), start: start.0, end: start.0 }
     }
@@ -62,7 +62,7 @@ impl IdentityLog {
         self.end += 1;
     }
 
-    /// The record at `low`, which must be one of `start..end`.
+    /// Returns the record at `low`, which must refer to an offset in `start..end`.
     pub(super) fn get(&self, low: u32) -> &IdentityRecord {
         let (page, at) = self.locate(self.offset(low).0);
         &self.pages[page][at]
@@ -72,12 +72,12 @@ impl IdentityLog {
         Offset(self.start + u64::from(low.wrapping_sub(low_half(self.start))))
     }
 
-    /// Records with the low halves of their offsets.
+    /// Iterates over `(low, record)` pairs, starting at `first`.
     pub(super) fn since(&self, first: Offset) -> impl Iterator<Item = (u32, &IdentityRecord)> {
         self.range(first.0, self.end)
     }
 
-    /// Records with the low halves of their offsets.
+    /// Iterates over the `count` oldest `(low, record)` pairs.
     pub(super) fn oldest(&self, count: u32) -> impl Iterator<Item = (u32, &IdentityRecord)> {
         self.range(self.start, self.start + u64::from(count))
     }
@@ -92,7 +92,7 @@ impl IdentityLog {
     pub(super) fn drop_oldest(&mut self, count: u32) {
         assert!(
             u64::from(count) <= self.end - self.start,
-            "invariant violation: {count} identities are dropped from {}..{}",
+            "invariant violation: cannot drop {count} identities from {}..{}",
             self.start,
             self.end
         );
@@ -110,10 +110,10 @@ impl IdentityLog {
         self.pages.len() * PAGE_RECORDS * size_of::<IdentityRecord>()
     }
 
-    /// Index of the page, and of the record within it.
+    /// Returns the page index and the index within that page.
     #[expect(
         clippy::cast_possible_truncation,
-        reason = "fewer pages than records, and these are counted by 32 bits"
+        reason = "there are fewer pages than records, and the record count fits in 32 bits"
     )]
     fn locate(&self, offset: u64) -> (usize, usize) {
         let page_records = PAGE_RECORDS as u64;

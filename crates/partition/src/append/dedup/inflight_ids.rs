@@ -1,4 +1,4 @@
-//! Identities that were proposed and are not yet applied.
+//! Ids of events that have been proposed but not yet applied.
 
 use fanfare_model::{AccountId, EventIdHash};
 use hashbrown::{HashTable, hash_table::Entry};
@@ -30,7 +30,7 @@ impl InflightIds {
         self.ids.is_empty()
     }
 
-    /// Adds an identity; if it is in flight already, changes nothing and returns the event it is in flight with.
+    /// Adds an id. If it is already in flight, returns the existing event instead.
     pub(crate) fn insert(
         &mut self,
         account: AccountId,

@@ -1,8 +1,8 @@
-//! A table from an identity's hash to the low half of its offset: open addressing with linear probing, at most three
-//! quarters full, because probe sequences get long above that, and at least half full once it has grown.
+//! A hash table that maps an event id to the low 32 bits of its offset.
 //!
-//! A slot holds half of the hash, so neither a lookup nor growing reads the records of other identities. Removing
-//! shifts later slots back (Knuth's algorithm R) and leaves no tombstone.
+//! It uses open addressing with linear probing. The load factor is at most 3/4, above which probe sequences become
+//! long, and at least 1/2 just after growing. Each slot stores 32 bits of the hash, so lookups rarely read unrelated
+//! records and growth never does. Removal shifts later slots back (Knuth's Algorithm R) instead of leaving tombstones.
 
 use super::hash_seed::IdentityHash;
 
@@ -14,7 +14,7 @@ pub(super) struct OffsetTable {
     occupied: usize,
 }
 
-/// Free if the tag is zero.
+/// A slot is empty if its tag is zero.
 #[derive(Clone, Copy, Default)]
 struct Slot {
     tag: u32,
@@ -22,7 +22,7 @@ struct Slot {
 }
 
 impl OffsetTable {
-    /// Tag of the slot in which a lookup begins; zero if that slot is free.
+    /// Returns the tag in the home slot of `hash`, or zero if that slot is empty.
     pub(super) fn home_tag(&self, hash: IdentityHash) -> u32 {
         self.slots.get(self.home(hash.tag())).map_or(0, |slot| slot.tag)
     }
@@ -52,7 +52,7 @@ impl OffsetTable {
         *slot = Slot { tag, low };
     }
 
-    /// Removes exactly `low`, if present; an entry of the same identity at another offset stays.
+    /// Removes `low`, if present. Keeps an entry that has the same id but a different offset.
     pub(super) fn remove(&mut self, hash: IdentityHash, low: u32) {
         let slot = self.probe(hash.tag()).find(|&at| self.slots[at].tag == 0 || self.slots[at].low == low);
         let Some(mut hole) = slot.filter(|&at| self.slots[at].tag != 0) else { return };
@@ -64,7 +64,7 @@ impl OffsetTable {
             if tag == 0 {
                 break;
             }
-            // The lookup of this slot begins at or before the hole, so the slot may move there.
+            // The probe sequence for this entry starts at or before the hole, so the entry can move into it.
             if self.distance(self.home(tag), at) >= self.distance(hole, at) {
                 self.slots[hole] = self.slots[at];
                 hole = at;
@@ -73,8 +73,8 @@ impl OffsetTable {
         self.slots[hole] = Slot::default();
     }
 
-    /// By two fifths: each growth moves all slots, and half more would leave so many free that the window's memory would
-    /// be above what it counts for an identity.
+    /// Grows the table by 40%. Smaller steps would rehash more often, and 50% would leave enough empty slots to exceed
+    /// the memory budgeted per id.
     fn grow(&mut self) {
         let slots = (self.slots.len() + self.slots.len() * 2 / 5).max(self.slots.len() + SLOTS_MIN);
         let old = std::mem::replace(&mut self.slots, vec![Slot::default(); slots].into());
@@ -84,13 +84,13 @@ impl OffsetTable {
         }
     }
 
-    /// The slots in which a tag may be, beginning at its home slot.
+    /// Returns the probe sequence for a tag, starting at its home slot.
     fn probe(&self, tag: u32) -> impl Iterator<Item = usize> + use<> {
         let home = self.home(tag);
         (home..self.slots.len()).chain(0..home)
     }
 
-    /// Spreads the tags over any number of slots.
+    /// Maps a tag to its home slot. The table size need not be a power of two.
     fn home(&self, tag: u32) -> usize {
         let home = (u64::from(tag) * self.slots.len() as u64) >> 32;
         usize::try_from(home).expect("less than the number of slots")
@@ -123,9 +123,9 @@ mod tests {
 
     use super::*;
 
-    /// Each growth moves all slots, and a slot more than promised is memory that the budget does not know of.
+    /// Each growth step rehashes every slot, and surplus slots use memory that the budget does not account for.
     #[test]
-    fn a_table_grows_in_few_steps_and_is_half_full_from_then_on() {
+    fn table_grows_in_few_steps_and_stays_half_full() {
         let (mut table, mut growths, mut size) = (OffsetTable::default(), 0, 0);
         for low in 0..100_000 {
             let hash = IdentityHash(u64::from(low).wrapping_mul(0x9e37_79b9_7f4a_7c15));

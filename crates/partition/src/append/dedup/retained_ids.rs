@@ -1,6 +1,7 @@
-//! Identities that others would have pushed out of the window: kept, up to a share, for accounts that publish little.
+//! Keeps the ids of low-volume accounts when other accounts force them out of the window early.
 //!
-//! Empty unless memory is too small for the window, so that a look-up costs nothing else.
+//! Each account gets a limited share. The structure is empty, and adds no lookup cost, unless the window is short of
+//! memory.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -12,7 +13,7 @@ use super::{
     hash_seed::{HashSeed, account_halves},
 };
 
-/// Memory of one identity: its entry in a table that is at least half full, and its place in the list of its section.
+/// Memory per id: its entry in a table that is at least half full, plus its element in the section's list.
 const IDENTITY_BYTES: u64 = 128;
 
 pub(super) struct RetainedIds {
@@ -20,7 +21,7 @@ pub(super) struct RetainedIds {
     ids: HashTable<RetainedId>,
     /// Oldest first.
     sections: VecDeque<RetainedSection>,
-    /// Bytes of each account.
+    /// Bytes used per account.
     accounts: HashMap<AccountId, u64>,
     bytes: u64,
 }
@@ -31,7 +32,7 @@ struct RetainedId {
     event: CommittedEvent,
 }
 
-/// The identities of a section that has left the window before its time; event by event from `base` on.
+/// The ids of a section that was evicted early, in offset order starting at `base`.
 pub(super) struct RetainedSection {
     pub(super) account: AccountId,
     pub(super) base: Offset,
@@ -56,14 +57,14 @@ impl RetainedIds {
         self.bytes
     }
 
-    /// True if `count` identities more of the account fit into `bytes_max`, of which each of `accounts` has its share.
-    pub(super) fn has_room(&self, account: AccountId, count: u32, accounts: u64, bytes_max: u64) -> bool {
+    /// Returns true if `count` more ids fit both in `bytes_max` and in the account's equal share of it.
+    pub(super) fn has_capacity(&self, account: AccountId, count: u32, accounts: u64, bytes_max: u64) -> bool {
         let more = u64::from(count) * IDENTITY_BYTES;
         let own = self.accounts.get(&account).copied().unwrap_or_default() + more;
         own <= bytes_max / accounts.max(1) && self.bytes + more <= bytes_max
     }
 
-    /// Adds a section that is younger than those before, with the checksums of its events' bodies.
+    /// Adds a section and its events' body checksums. Sections must be added oldest first.
     pub(super) fn add(&mut self, section: RetainedSection, checksums: impl Iterator<Item = u32>) {
         let Self { seed, ids, .. } = self;
         let (seed, account) = (*seed, section.account);
@@ -93,7 +94,7 @@ impl RetainedIds {
             let account = section.account;
             for (&id, delta) in section.ids.iter().zip(0..) {
                 let offset = section.base.plus(delta);
-                // An identity that was retained again is there at its later offset, which stays.
+                // If the id was retained again at a later offset, keep that entry.
                 let is_same = |other: &RetainedId| {
                     other.id == id && other.account == account && other.event.offset == offset
                 };

@@ -26,7 +26,7 @@ fn get(window: &DedupWindow, account: u8, event: &str) -> Option<u64> {
 }
 
 #[test]
-fn identity_is_remembered_within_its_account_and_window_only() {
+fn id_is_deduplicated_only_within_its_account_and_window() {
     let mut window = DedupWindow::new(LIMITS, seed());
     insert(&mut window, 1, 0, 1_000, &["a", "b"]);
     insert(&mut window, 2, 2, 1_050, &["a"]);
@@ -45,7 +45,7 @@ fn identity_is_remembered_within_its_account_and_window_only() {
 }
 
 #[test]
-fn identity_outlives_a_jump_of_the_clock_and_not_the_window_after() {
+fn id_survives_clock_jump_and_expires_one_window_later() {
     let mut window = DedupWindow::new(LIMITS, seed());
     insert(&mut window, 1, 0, 1_000, &["a"]);
     let jumped = 1_000 + 2 * 86_400_000;
@@ -80,7 +80,7 @@ fn budget_shortens_the_window_and_reports_it() {
 }
 
 #[test]
-fn flood_of_one_account_pushes_out_no_identity_of_another() {
+fn flood_does_not_evict_other_accounts_ids() {
     let bytes_max = 100 * (SECTION_BYTES + IDENTITY_BYTES);
     let mut window = DedupWindow::new(DedupLimits { window_ms: 10_000, bytes_max }, seed());
     insert(&mut window, 1, 0, 1_000, &["a", "b"]);
@@ -139,7 +139,7 @@ fn full_window_stays_within_its_budget() {
     }
 }
 
-/// Tables that are unevenly full take more memory than the budget knows of.
+/// Unevenly filled tables use more memory than the budget accounts for.
 #[test]
 fn lost_events_fill_all_tables_evenly_under_any_seed() {
     for seed in [HashSeed([0, 1]), HashSeed([0, 1 << 38]), seed()] {
@@ -168,7 +168,7 @@ fn section_above_the_budget_is_skipped_and_the_next_is_remembered() {
     }
 }
 
-/// A window that has forgotten many for want of room.
+/// Builds a window that has evicted many ids for lack of memory.
 fn full(bytes_max: u64) -> DedupWindow {
     let limits = DedupLimits { window_ms: u64::MAX, bytes_max };
     let mut window = DedupWindow::new(limits, seed());
@@ -186,7 +186,7 @@ fn full(bytes_max: u64) -> DedupWindow {
     window
 }
 
-/// The next `count` events are lost. Returns the offset after them.
+/// Inserts a filler for `count` lost events and returns the offset after them.
 fn lose(window: &mut DedupWindow, time: u64, count: u32) -> Offset {
     let base = window.identities.end();
     window.insert(filler::NO_ACCOUNT, base, Timestamp(time), filler::records(base, count)).unwrap();
@@ -202,7 +202,7 @@ fn assert_within_budget(window: &DedupWindow) {
 }
 
 #[test]
-fn the_last_of_all_times_is_a_time_like_others() {
+fn maximum_timestamp_does_not_overflow() {
     let end = u64::MAX;
     let limits = DedupLimits { window_ms: 100, bytes_max: 2 * (SECTION_BYTES + IDENTITY_BYTES) };
     let mut window = DedupWindow::new(limits, seed());
@@ -211,6 +211,6 @@ fn the_last_of_all_times_is_a_time_like_others() {
     }
     assert_eq!([get(&window, 1, "a"), get(&window, 1, "c")], [None, Some(2)], "the oldest is pushed out");
     insert(&mut window, 1, 3, end, &["d", "e", "f", "g"]);
-    assert_eq!(get(&window, 1, "c"), None, "a section that finds no room empties the window");
+    assert_eq!(get(&window, 1, "c"), None, "an oversized section clears the window");
     assert_eq!(window.shortened_ms(), Some(0));
 }

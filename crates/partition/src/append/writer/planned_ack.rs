@@ -1,4 +1,4 @@
-//! The answer that an append gets when its entry is applied.
+//! Acknowledgements that are waiting for their entry to be applied.
 
 use fanfare_model::Offset;
 
@@ -7,7 +7,7 @@ use crate::{
     append::{admission::AdmissionPermit, completion::AppendCompletion},
 };
 
-/// The answer to one append if its entry and those before it are applied.
+/// The result to return for one append once its entry and all earlier entries are applied.
 pub(super) struct PlannedAck {
     pub(super) completion: AppendCompletion,
     /// Index in the entry of the batch's first new event.

@@ -1,4 +1,4 @@
-//! The writer over groups of one and of three, handed each batch by hand: the test decides what is in flight.
+//! Writer tests with one and three replicas. Each test submits batches directly, so it controls what is in flight.
 
 use std::{
     path::Path,
@@ -23,7 +23,7 @@ use crate::{
     read::reader::{AccountFilter, Reader, ReaderParts},
 };
 
-/// Longer than anything here takes on a busy machine; a test that waits this long has failed.
+/// A timeout that is generous even on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 const ID: PartitionId = PartitionId { stream: Stream::Events, index: 0 };
 const RESERVE_BYTES: u64 = 1 << 20;
@@ -94,7 +94,7 @@ impl Replica {
             store: store.clone(),
             append_clock: Arc::new(AppendClock::new(id, environment.clone(), group.role(), Timestamp(0))),
             admission: admission.clone(),
-            // Nobody takes what is passed on: it is refused.
+            // The forwarder's channel is closed, so forwarded appends are rejected.
             forwarder: mpsc::channel(1).0,
             hash_seed,
             quotas: quota.map(|of_stream| Quotas { of_stream, credit: Arc::default(), of_accounts: None }),
@@ -106,7 +106,7 @@ impl Replica {
         Self { fs, store, environment, budget, group, writer, inbox, admission }
     }
 
-    /// A group of one that leads.
+    /// Opens a single-replica group and waits until it is the leader.
     async fn alone(fs: MemoryFileSystem) -> Self {
         Self::alone_with(fs, (ID, None)).await
     }
@@ -131,7 +131,7 @@ impl Replica {
         (Request { batch, permit, completion }, pending)
     }
 
-    /// Hands one batch over, alone.
+    /// Submits one batch as its own entry.
     async fn hand_over(&mut self, order: Option<&AppendOrder>, events: &[&str]) -> PendingAppend {
         let (request, pending) = self.request(order, events);
         timeout(DEADLINE, self.writer.hand_over(request)).await.expect("it is handed over in time");
@@ -156,8 +156,8 @@ impl Replica {
         pending.outcome()
     }
 
-    fn look_at_the_disk_again(&mut self) {
-        self.writer.disk.look_again();
+    fn recheck_disk(&mut self) {
+        self.writer.disk.invalidate();
     }
 
     /// All committed events.
@@ -208,25 +208,25 @@ fn committed_at(base: u64) -> Appended {
     Appended { base: Offset(base), duplicates: vec![], conflicts: vec![] }
 }
 
-fn is_refused_behind(outcome: &Result<Appended, AppendError>) -> bool {
+fn is_earlier_failed(outcome: &Result<Appended, AppendError>) -> bool {
     matches!(outcome, Err(AppendError::EarlierFailed { .. }))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_disk_voids_the_order_until_it_is_reopened() {
+async fn full_disk_fails_the_sequence_until_it_is_reopened() {
     let mut node = Replica::alone(MemoryFileSystem::default()).await;
     let (mut order, other) = (AppendOrder::default(), AppendOrder::default());
     assert_eq!(node.commit(Some(&order), &["a"]).await.unwrap(), committed_at(0));
     node.fs.leave_free(RESERVE_BYTES - 1);
-    node.look_at_the_disk_again();
-    // Queued before the producer hears of the refusal.
+    node.recheck_disk();
+    // Queued before the producer receives the rejection.
     let (late, late_append) = node.request(Some(&order), &["c"]);
     let refused = node.commit(Some(&order), &["b"]).await;
     assert!(matches!(refused, Err(AppendError::DiskFull { partition: ID })), "{refused:?}");
     assert!(!order.is_open());
 
     node.fs.leave_free(RESERVE_BYTES * 16);
-    node.look_at_the_disk_again();
+    node.recheck_disk();
     let (others, others_append) = node.request(Some(&other), &["d"]);
     let (free, free_append) = node.request(None, &["e"]);
     node.inbox.try_send(others).ok().unwrap();
@@ -234,15 +234,15 @@ async fn full_disk_voids_the_order_until_it_is_reopened() {
     node.writer.hand_over(late).await;
     node.settle().await;
     let late = late_append.outcome();
-    assert!(is_refused_behind(&late), "{late:?}");
-    assert_eq!(others_append.outcome().unwrap(), committed_at(1), "another order is in no order with it");
+    assert!(is_earlier_failed(&late), "{late:?}");
+    assert_eq!(others_append.outcome().unwrap(), committed_at(1), "other sequences are unaffected");
     assert_eq!(free_append.outcome().unwrap(), committed_at(2));
 
     let (stale, stale_append) = node.request(Some(&order), &["c"]);
     order.reopen();
     assert_eq!(node.commit(Some(&order), &["b", "c"]).await.unwrap(), committed_at(3));
     node.writer.hand_over(stale).await;
-    assert!(is_refused_behind(&stale_append.outcome()), "a order is reopened only for what comes then");
+    assert!(is_earlier_failed(&stale_append.outcome()), "reopening affects only later appends");
     assert_eq!(node.events().await, ["a", "d", "e", "b", "c"]);
 }
 
@@ -285,7 +285,7 @@ async fn lost_leadership_makes_inflight_appends_unknown_and_forgets_their_ids() 
     let lost = [
         first.hand_over(Some(&order), &["b"]).await,
         first.hand_over(Some(&order), &["c"]).await,
-        // A repeat of an event in flight, which waits for it.
+        // A duplicate of an in-flight event waits for the original.
         first.hand_over(None, &["b"]).await,
     ];
     assert_eq!(first.writer.inflight.len(), 3);
@@ -306,12 +306,12 @@ async fn lost_leadership_makes_inflight_appends_unknown_and_forgets_their_ids() 
     let refused = first.commit(None, &["d"]).await;
     assert!(matches!(refused, Err(AppendError::NotLeader { .. })), "{refused:?}");
 
-    // It leads again before the producer's next batch: what it lost still comes first.
+    // The replica regains leadership before the producer's next batch. The lost batches must still come first.
     let leader = if new == 2 { &second } else { &third };
     leader.group.transfer_leadership(ReplicaId(1)).await.unwrap();
     first.leads().await;
     let late = first.commit(Some(&order), &["d"]).await;
-    assert!(is_refused_behind(&late), "{late:?}");
+    assert!(is_earlier_failed(&late), "{late:?}");
     assert_eq!(first.commit(None, &["e"]).await.unwrap(), committed_at(1), "identities are forgotten");
     order.reopen();
     assert_eq!(first.commit(Some(&order), &["b", "c", "d"]).await.unwrap(), committed_at(2));
@@ -321,11 +321,11 @@ async fn lost_leadership_makes_inflight_appends_unknown_and_forgets_their_ids() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_with_a_full_disk_lets_another_lead() {
+async fn leader_with_full_disk_transfers_leadership() {
     let (_network, [mut first, second, third]) = three().await;
     first.commit(None, &["a"]).await.unwrap();
     first.fs.leave_free(RESERVE_BYTES - 1);
-    first.look_at_the_disk_again();
+    first.recheck_disk();
     let refused = first.commit(None, &["b"]).await;
     assert!(matches!(refused, Err(AppendError::DiskFull { partition: ID })), "{refused:?}");
     let new = async {
@@ -339,7 +339,7 @@ async fn leader_with_a_full_disk_lets_another_lead() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn repeat_after_a_stop_with_inflight_entries_commits_each_event_once() {
+async fn retry_after_shutdown_with_inflight_entries_commits_each_event_once() {
     let mut node = Replica::alone(MemoryFileSystem::default()).await;
     let names: Vec<String> = (0..INFLIGHT_ENTRIES_MAX).map(|event| event.to_string()).collect();
     let mut appends = Vec::new();
@@ -405,7 +405,7 @@ async fn new_term_predicts_offsets_from_the_watermark_it_begins_at() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quota_counts_committed_and_inflight_bytes_and_repeats_once() {
-    // An event of one byte counts for its line, its length and itself.
+    // A one-byte event counts its header, its length prefix and its body.
     let event_bytes = usage::bytes_of(1, 2);
     let quota = Quota::Limit { account_bytes_max: 3 * event_bytes, stream_bytes_max: 1 << 20 };
     let stream = (PartitionId::dead_letters(0), Some(quota));
@@ -414,7 +414,7 @@ async fn quota_counts_committed_and_inflight_bytes_and_repeats_once() {
     assert_eq!(node.commit(None, &["a"]).await.unwrap().duplicates, [(0, Offset(0))]);
     let inflight = node.hand_over(None, &["b"]).await;
     let over = node.hand_over(None, &["c", "d"]).await;
-    // Applied, and not answered: the event counts once.
+    // An event that is applied but not yet acknowledged counts only once.
     let applied = async {
         while node.group.read(Machine::positions).high_watermark < Offset(2) {
             tokio::task::yield_now().await;
@@ -457,12 +457,12 @@ async fn quota_of_the_stream_holds_across_accounts_and_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn account_over_its_share_is_refused_while_the_stream_is_full_and_others_are_not() {
+async fn full_stream_rejects_only_accounts_over_their_share() {
     let event_bytes = usage::bytes_of(1, 2);
     let quota = Quota::Share { account_bytes_max: 2 * event_bytes };
     let mut node =
         Replica::alone_with(MemoryFileSystem::default(), (PartitionId::events(0), Some(quota))).await;
-    node.commit(None, &["a", "b", "c", "d"]).await.expect("nobody else needs the room");
+    node.commit(None, &["a", "b", "c", "d"]).await.expect("no other account needs the space");
     node.writer.parts.quotas.as_mut().unwrap().credit.grant(u64::MAX, true);
     let refused = node.commit(None, &["e"]).await;
     assert!(matches!(refused, Err(AppendError::OverQuota { .. })), "{refused:?}");
@@ -474,7 +474,7 @@ async fn account_over_its_share_is_refused_while_the_stream_is_full_and_others_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_accounts_own_limit_holds_although_the_stream_has_room() {
+async fn account_limit_applies_even_if_the_stream_has_capacity() {
     let quota = Some(Quota::Share { account_bytes_max: 1 << 20 });
     let mut node = Replica::alone_with(MemoryFileSystem::default(), (PartitionId::events(0), quota)).await;
     node.commit(None, &["a"]).await.unwrap();
@@ -486,7 +486,7 @@ async fn an_accounts_own_limit_holds_although_the_stream_has_room() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn flood_beside_another_account_ends_with_its_credit_if_no_trim_is_decided() {
+async fn flood_stops_when_growth_credit_runs_out() {
     let event_bytes = usage::bytes_of(1, 2);
     let quota = Some(Quota::Share { account_bytes_max: event_bytes });
     let mut node = Replica::alone_with(MemoryFileSystem::default(), (PartitionId::events(0), quota)).await;

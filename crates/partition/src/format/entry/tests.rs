@@ -53,7 +53,7 @@ fn batches_are_read_by_account_from_one_or_many_parts() {
     assert_eq!(
         (built.count, built.identities.len()),
         (6, 4),
-        "small neighbours of one account share a section"
+        "small adjacent batches from one account share a section"
     );
     let all = ["a", "b", "c", "d", &large, "e"];
     let accounts = [1, 1, 1, 2, 1, 1];
@@ -83,7 +83,7 @@ fn section_shares_memory_with_its_batch() {
 }
 
 #[test]
-fn cut_or_flipped_bytes_never_yield_other_events() {
+fn truncated_or_corrupt_bytes_never_decode_to_other_events() {
     let built = build(&[batch(1, &["a:1", "b"]), batch(2, &["c"])]);
     let bytes = flat(&built.payload);
     let bodies_at = HEAD_BYTES + 2 * SECTION_BYTES + 3 * RECORD_BYTES;
@@ -98,7 +98,7 @@ fn cut_or_flipped_bytes_never_yield_other_events() {
         flipped[at] ^= 1 << bit;
         match read(flipped) {
             Err(_) => {}
-            // Accounts, epochs, hashes and checksums are any number: the frame's checksum covers them.
+            // Any value is valid for accounts, epochs, hashes and checksums. The frame checksum protects them.
             Ok(other) => {
                 assert!(at < bodies_at, "a flip in a body, at {at}, was not noticed");
                 let bodies =
@@ -111,7 +111,7 @@ fn cut_or_flipped_bytes_never_yield_other_events() {
 }
 
 #[test]
-fn newer_version_is_refused_by_number() {
+fn newer_version_is_rejected() {
     let mut bytes = flat(&build(&[batch(1, &["a"])]).payload);
     bytes[0] = 3;
     let error = stored_batches(&frame(Payload::new(vec![bytes.into()]), 1), None).unwrap_err();
@@ -119,7 +119,7 @@ fn newer_version_is_refused_by_number() {
 }
 
 #[test]
-fn table_is_read_from_the_first_bytes_and_every_flip_in_it_is_noticed() {
+fn table_decodes_from_prefix_and_detects_every_bit_flip() {
     let built = build(&[batch(1, &["a:1", "b"]), batch(2, &["c"])]);
     let bytes = flat(&built.payload);
     let payload_bytes = u32::try_from(bytes.len()).unwrap();

@@ -28,7 +28,7 @@ fn cursor(number: u8, matched: u64, delivered: u64, record: Option<RecordChange>
 fn refusal(result: Result<impl std::fmt::Debug, CommandError>) -> Refusal {
     match result {
         Err(CommandError::Refused(refusal)) => refusal,
-        other => panic!("it was not refused: {other:?}"),
+        other => panic!("expected a rejection, got {other:?}"),
     }
 }
 
@@ -90,7 +90,7 @@ async fn advance_of_another_term_or_with_wrong_numbers_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn subscription_that_starts_in_the_past_counts_alone_until_it_joins() {
+async fn subscription_starting_in_the_past_catches_up_then_joins_the_fan_out() {
     let node = Node::new().await;
     node.append(batch(1, &["a", "b", "c", "d"])).await;
     node.pass(50);
@@ -143,7 +143,7 @@ async fn start_by_time_is_clamped_to_the_retained_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attach_at_an_unreadable_time_is_refused_as_data_loss() {
+async fn attach_at_unreadable_time_fails_with_data_loss() {
     let node = Node::new().await;
     for event in 0..500 {
         node.append(batch(1, &[&format!("{event}:{}", "x".repeat(4_000))])).await;
@@ -161,14 +161,14 @@ async fn attach_at_an_unreadable_time_is_refused_as_data_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_events_are_no_newer_after_a_start() {
+async fn restart_does_not_reset_event_age() {
     let small = || PartitionOptions { segment_bytes: 16 << 10, ..options() };
     let node = Node::open(MemoryFileSystem::default(), small(), 1_000_000).await;
     for event in 0..40 {
         node.append(batch(1, &[&format!("{event:04}{}", "x".repeat(2_000))])).await;
     }
     node.pass(60_001);
-    // The newest entry is of now, and no event.
+    // Make the newest entry a recent command rather than an event.
     node.partition.attach(attach(1, 1, StartAt::Next)).await.unwrap();
     let target = node.partition.decide_trim(None);
     assert!(target.is_some(), "whole segments are old");

@@ -1,5 +1,4 @@
-//! Finding events and reading for one account, in a log of many accounts that has long left memory. What is read of
-//! the disk is counted.
+//! Event lookups and per-account reads on a multi-account log that is no longer cached. The tests count disk reads.
 
 use std::{
     io::{self, IoSlice},
@@ -97,7 +96,7 @@ const EVENTS: u64 = 2_000;
 const RARE_EVERY: u64 = 100;
 const EVENT_BYTES: u64 = 4_000;
 
-/// Events of 4 KiB of two busy accounts, and now and then one of a rare one; opened again, with all segments indexed.
+/// Writes 4 KiB events for two busy accounts and one rare account, then reopens with all segments indexed.
 async fn filled(files: &Counting) -> Node {
     let node = open(files).await;
     for event in 0..EVENTS {
@@ -204,9 +203,9 @@ async fn old_event_is_found_by_reading_its_entry_alone() {
     }
     files.take();
     let others = node.partition.find(account_id(RARE), id(&text_of(500))).await.unwrap();
-    assert!(others.is_none(), "an event of another account is nobody else's");
+    assert!(others.is_none(), "another account's event is not returned");
     assert!(node.partition.find(account_id(1), id("never published")).await.unwrap().is_none());
-    assert_eq!(files.take(), 0, "nothing needs to be read to know that there is nothing");
+    assert_eq!(files.take(), 0, "a miss needs no disk reads");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

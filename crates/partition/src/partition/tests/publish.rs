@@ -38,7 +38,7 @@ async fn crash_and_restart_keep_every_committed_event_at_its_offset() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn repeat_is_answered_with_the_first_offset_even_after_a_crash() {
+async fn duplicate_returns_original_offset_even_after_crash() {
     let mut node = Node::new().await;
     node.append(batch(1, &["a", "b", "c"])).await;
     for _ in 0..2 {
@@ -49,7 +49,7 @@ async fn repeat_is_answered_with_the_first_offset_even_after_a_crash() {
         assert_eq!(again, Appended { base, duplicates, conflicts: vec![] });
         let all = node.append(batch(1, &["b", "a"])).await;
         assert_eq!(all.duplicates, [(0, Offset(1)), (1, Offset(0))]);
-        // Identities are an account's own.
+        // Event ids are scoped to an account.
         assert_eq!(node.append(batch(2, &[&format!("b{base}")])).await.duplicates, []);
         node = node.crash().await;
     }
@@ -90,7 +90,7 @@ async fn repeats_in_flight_commit_once_and_all_get_the_same_offset() {
 async fn identity_is_forgotten_after_the_window() {
     let node = Node::new().await;
     node.append(batch(1, &["a"])).await;
-    // Without a pause longer than the window, which may be a jump of the clock.
+    // Avoid a gap longer than the window, which would be treated as a possible clock jump.
     for id in ["c", "d"] {
         node.pass(5_001);
         node.append(batch(1, &[id])).await;
@@ -123,7 +123,7 @@ async fn concurrent_producers_each_keep_their_order() {
     }
 }
 
-/// Appends 50 batches of 3 events without waiting between them; answers where each begins.
+/// Pipelines 50 batches of 3 events and returns their base offsets.
 async fn produce(partition: Partition, producer: u8) -> Vec<Offset> {
     let mut appends = Vec::new();
     for round in 0..50 {
@@ -156,7 +156,7 @@ async fn batch_larger_than_an_entry_is_committed_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_queue_refuses_with_a_time_to_retry() {
+async fn full_queue_rejects_with_retry_delay() {
     let fs = MemoryFileSystem::default();
     let node =
         Node::open_with(fs, (ID, MemoryLimits { queue_bytes_max: 10_000, ..MEMORY }), options(), 1).await;
@@ -180,10 +180,10 @@ async fn full_queue_refuses_with_a_time_to_retry() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_disk_refuses_events_and_keeps_acknowledged_ones() {
+async fn full_disk_rejects_events_and_keeps_acknowledged_ones() {
     let node = Node::new().await;
     let mut taken = Vec::new();
-    // Half of what is kept free for votes, progress and trims.
+    // Leave half of the disk reserve free.
     node.fs.leave_free(options().segment_bytes);
     for room in [false, true] {
         let until = async {
@@ -201,7 +201,7 @@ async fn full_disk_refuses_events_and_keeps_acknowledged_ones() {
                 }
             }
         };
-        timeout(DEADLINE, until).await.expect("the disk is looked at again and again");
+        timeout(DEADLINE, until).await.expect("the disk is checked periodically");
         node.fs.leave_free(64 << 20);
     }
     node.append(batch(1, &["last"])).await;
@@ -240,7 +240,7 @@ async fn readers_wake_at_the_watermark_and_find_times_and_identities() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shutdown_answers_every_queued_append_and_takes_no_more() {
+async fn shutdown_completes_queued_appends_and_rejects_new_ones() {
     let node = Node::new().await;
     let mut appends = Vec::new();
     for event in 0..50 {
@@ -272,11 +272,11 @@ async fn corrupt_log_opens_as_an_unavailable_partition() {
     let advanced = node.partition.advance(1, Advance::default()).await;
     assert!(matches!(advanced, Err(CommandError::Stopped { .. })));
     node.partition.shutdown().await;
-    assert_eq!(fs.content(&segment).unwrap(), before, "nothing is cut");
+    assert_eq!(fs.content(&segment).unwrap(), before, "the log is not truncated");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn scrub_finds_damage_that_nobody_reads() {
+async fn scrub_detects_corruption_in_unread_data() {
     let small = || PartitionOptions { segment_bytes: 16 << 10, ..options() };
     let node = Node::open(MemoryFileSystem::default(), small(), 1_000_000).await;
     for event in 0..40 {
@@ -296,7 +296,7 @@ async fn scrub_finds_damage_that_nobody_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn corrupt_payload_of_a_sealed_segment_is_lost_alone() {
+async fn corrupt_payload_in_sealed_segment_loses_only_that_entry() {
     let small = || PartitionOptions { segment_bytes: 16 << 10, ..options() };
     let node = Node::open(MemoryFileSystem::default(), small(), 1_000_000).await;
     for event in 0..40 {
@@ -309,13 +309,13 @@ async fn corrupt_payload_of_a_sealed_segment_is_lost_alone() {
     fs.flip(&segment, 8_000, 1);
     let before = fs.content(&segment).unwrap();
 
-    // A start reads headers, so the damage is found by whoever reads the events.
+    // Startup reads only headers, so the corruption is detected when the events are read.
     let node = Node::open(fs.clone(), small(), 1_000_000).await;
     let mut next = Offset(0);
     let lost = loop {
         match node.partition.read(next, AccountFilter::All, 1).await {
             Ok(chunk) => {
-                assert!(chunk.next > next, "the damage was passed over");
+                assert!(chunk.next > next, "the corrupt entry was skipped");
                 next = chunk.next;
             }
             Err(lost) => break lost,
@@ -335,11 +335,11 @@ async fn corrupt_payload_of_a_sealed_segment_is_lost_alone() {
     let appended = other.append(batch(1, &["a"])).unwrap().committed().await.unwrap();
     assert_eq!(appended.base, Offset(0));
     assert_eq!(other.read(Offset(0), AccountFilter::All, 1).await.unwrap().next, Offset(1));
-    assert_eq!(fs.content(&segment).unwrap(), before, "nothing is cut");
+    assert_eq!(fs.content(&segment).unwrap(), before, "the log is not truncated");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unreadable_sector_makes_its_partition_unavailable_and_no_other() {
+async fn unreadable_sector_makes_only_its_partition_unavailable() {
     let node = Node::new().await;
     for event in 0..20 {
         node.append(batch(1, &[&format!("{event}:{}", "x".repeat(1_000))])).await;
@@ -393,11 +393,11 @@ async fn abandoned_search_holds_its_permit_until_it_ends() {
     }
     tokio::select! {
         biased;
-        _ = reader.search_permit() => panic!("its scan goes on"),
+        _ = reader.search_permit() => panic!("the search should still hold its permit"),
         () = std::future::ready(()) => (),
     }
     go_on.send(()).unwrap();
-    assert_eq!(ended.await.unwrap(), (true, false), "it was told to end, and did");
+    assert_eq!(ended.await.unwrap(), (true, false), "the search was cancelled and stopped");
     node.pass(20_000);
     node.append(batch(1, &["b"])).await;
     let found = timeout(DEADLINE, node.partition.find(account_id(1), id("a"))).await.expect("it takes turns");

@@ -1,10 +1,10 @@
-//! Reads by many, of some accounts, and of what has long left memory.
+//! Concurrent reads, reads filtered by account, and reads of data that is no longer cached.
 
 use std::collections::HashSet;
 
 use super::*;
 
-/// Twelve accounts in turn, 1000 events of 4 KiB: four times what stays in memory.
+/// Writes 1000 events of 4 KiB round-robin for twelve accounts, which is four times the cache size.
 async fn filled() -> Node {
     let node = Node::new().await;
     for event in 0..1_000_u16 {
@@ -37,7 +37,7 @@ async fn readers_at_the_same_offset_share_reads_from_disk() {
     }
     let open = node.open_backing();
     let reads = open.reader.read_cache.inserts();
-    // Alone each would make four: a reader that falls behind the others' frames reads some again.
+    // Without sharing, each reader would need four reads. A reader that falls behind the cache repeats some.
     assert!((3..=24).contains(&reads), "12 readers of 4 MB made {reads} reads of 1 MiB");
 }
 

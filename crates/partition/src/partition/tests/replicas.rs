@@ -1,4 +1,4 @@
-//! A partition of three replicas over an in-memory network: fail-over, and equal contents afterwards.
+//! Failover and convergence of three replicas on an in-memory network.
 
 use std::ops::RangeInclusive;
 
@@ -14,7 +14,7 @@ fn founders() -> Vec<Member> {
     BROKERS.map(|node| Member { replica: ReplicaId(node), node, address: String::new() }).collect()
 }
 
-/// Opens the replica of one node; the network leads to it from then on.
+/// Opens a node's replica and connects it to the network.
 async fn open(network: &MemoryNetwork, number: u64, fs: MemoryFileSystem) -> Node {
     let clock = Arc::new(ManualClock::at(1_000_000));
     let store = open_store(&fs, &options());
@@ -32,7 +32,7 @@ async fn open(network: &MemoryNetwork, number: u64, fs: MemoryFileSystem) -> Nod
     Node { fs, store, host, partition, clock }
 }
 
-/// Number of the node that leads.
+/// Waits for a leader and returns its node's index.
 async fn leader(nodes: &[Option<Node>]) -> usize {
     let is_leader = |node: &Option<Node>| {
         node.as_ref().is_some_and(|node| matches!(*node.partition.role().borrow(), Role::Leader { .. }))
@@ -49,7 +49,7 @@ async fn leader(nodes: &[Option<Node>]) -> usize {
     timeout(DEADLINE, led).await.expect("a replica leads in time")
 }
 
-/// Publishes through whichever replica leads, and repeats with the same ids until the batch is committed.
+/// Publishes through the current leader, retrying with the same ids until the batch is committed.
 async fn publish(nodes: &[Option<Node>], texts: &[&str]) -> Appended {
     let committed = async {
         loop {
@@ -80,7 +80,7 @@ async fn assert_contents(nodes: &[Option<Node>], expected: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_hold_the_same_events_after_a_fail_over_and_a_return() {
+async fn replicas_converge_after_failover_and_rejoin() {
     let network = MemoryNetwork::default();
     let mut nodes = Vec::new();
     for number in BROKERS {
@@ -94,7 +94,7 @@ async fn replicas_hold_the_same_events_after_a_fail_over_and_a_return() {
     network.leave(lost as u64 + 1);
     let fs = gone.stop().await;
     publish(&nodes, &["c"]).await;
-    // The identities of the batches before the fail-over are known to the new leader.
+    // The new leader deduplicates against batches from before the failover.
     let again = publish(&nodes, &["a", "b"]).await;
     assert_eq!(again.duplicates, [(0, Offset(0)), (1, Offset(1))]);
     assert_contents(&nodes, &["a", "b", "c"]).await;
@@ -108,7 +108,7 @@ async fn replicas_hold_the_same_events_after_a_fail_over_and_a_return() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn append_that_a_hanging_leader_never_answers_goes_to_the_next_one() {
+async fn append_to_hung_leader_is_retried_on_the_next_leader() {
     let network = MemoryNetwork::default();
     let mut nodes = Vec::new();
     for number in BROKERS {
@@ -123,20 +123,20 @@ async fn append_that_a_hanging_leader_never_answers_goes_to_the_next_one() {
         network.cut_one_way(other as u64 + 1, hanging as u64 + 1);
     }
 
-    // One from each, and nothing comes behind them.
+    // Send one append from each follower, with no further traffic.
     let pending = others.map(|other| {
         let node = nodes[other].as_ref().expect("it is open");
         node.partition.append(batch(1, &[&format!("through {other}")])).expect("it is queued")
     });
     for pending in pending {
-        // Half of the time after which an answer of a leader that goes on leading is given up.
+        // This is half of the forwarding timeout, so only the leader change can trigger the retry.
         let outcome = timeout(Duration::from_secs(5), pending.committed()).await;
-        outcome.expect("the next leader is asked").expect("it takes the append");
+        outcome.expect("the append is sent to the next leader").expect("it takes the append");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_append_that_was_given_up_is_not_sent_to_the_next_leader() {
+async fn abandoned_append_is_not_sent_to_the_next_leader() {
     let network = MemoryNetwork::default();
     let mut nodes = Vec::new();
     for number in BROKERS {

@@ -1,4 +1,4 @@
-//! Reading the events of one account from disk: entries without a section of the account are skipped unread.
+//! Reads one account's events from disk, using the index to skip entries that do not contain the account.
 
 use fanfare_log::{Frame, IndexKey, Log, Peek};
 use fanfare_model::{AccountId, Offset};
@@ -9,26 +9,26 @@ use super::{
 };
 use crate::format::index_keys;
 
-/// An account with a section in at most one of this many entries is read alone: other readers mostly need other
-/// entries.
+/// An account that appears in at most one of this many entries bypasses the shared cache, because other readers are
+/// unlikely to need the same entries.
 const SPARSE_ENTRIES: u64 = 16;
-/// Parts of the log looked up before the read yields to its caller.
+/// Maximum number of index lookups before returning to the caller.
 const PEEKS_MAX: usize = 64;
 
-/// Frames to take events from, and the offset below which the account has no others.
+/// Frames that may contain an account's events.
 pub(super) struct AccountFrames {
     pub(super) range: FrameRange,
-    /// None: only as far as the frames reach.
+    /// The account has no other events below this offset. If `None`, that holds only up to the end of the frames.
     pub(super) complete_to: Option<Offset>,
 }
 
-/// The cheapest way to go on, by the index of accounts.
+/// The cheapest way to continue reading, according to the account index.
 enum ReadPlan {
-    /// The account has nothing below this offset.
+    /// The account has no more events below this offset.
     Skip(Offset),
-    /// The account is in few entries: these, and no others below `complete_to`.
+    /// The account appears in few entries. `frames` contains all of them below `complete_to`.
     Sparse { frames: Vec<Frame>, complete_to: Offset },
-    /// The account is in many entries: read all of them from this one on.
+    /// The account appears in many entries, so read sequentially from this one.
     Sequential { index: u64, offset: Offset },
 }
 

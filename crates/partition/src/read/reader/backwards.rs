@@ -1,4 +1,4 @@
-//! An account's records from the newest on, at a limited cost for each read.
+//! Reads an account's records newest first, with a bounded cost per call.
 
 use fanfare_log::Log;
 use fanfare_model::{AccountId, KeyHash, Offset};
@@ -10,16 +10,16 @@ use crate::{
     machine::first_index,
 };
 
-/// Payload after which a read ends.
+/// A read stops after this many payload bytes.
 const READ_BYTES: u64 = 512 << 10;
-/// The least that one look into the index counts for.
-const LOOK_BYTES: u64 = 2 << 10;
+/// The minimum cost charged for each frame, to account for the index lookup.
+const FRAME_COST_BYTES_MIN: u64 = 2 << 10;
 
-/// Records to read.
+/// The parameters of a backward read.
 #[derive(Clone, Copy, Debug)]
 pub struct BackwardRead {
     pub account: AccountId,
-    /// Entries without this [label](crate::RecordLabels) may be passed over. The caller checks each record.
+    /// Allows entries without this [label](crate::RecordLabels) to be skipped. The caller must still check each record.
     pub label: Option<KeyHash>,
     pub start: Offset,
     /// Exclusive.
@@ -28,9 +28,9 @@ pub struct BackwardRead {
 
 #[derive(Clone, Debug, Default)]
 pub struct BackwardChunk {
-    /// The newest first; perhaps none, though there are more.
+    /// Newest first. May be empty even if more records remain.
     pub events: Vec<StoredEvent>,
-    /// The end of the next read, below that of this one; none at the start of the read or of the log.
+    /// The `end` for the next read, always lower than this read's. `None` once `start` or the log start is reached.
     pub next: Option<Offset>,
 }
 
@@ -38,7 +38,7 @@ impl Reader {
     pub(crate) async fn read_backwards(&self, read: BackwardRead) -> Result<BackwardChunk, ReadError> {
         let (log, view) = (self.group.log().clone(), self.view(Offset::ZERO));
         let read = BackwardRead { label: read.label.filter(|_| self.parts.has_labels), ..read };
-        // One at a time for all callers, so that lists take one thread at most.
+        // Run one read at a time, so that listings use at most one thread.
         match self.run_search(self.search_permit().await, move |_| read.run(&log, &view)).await {
             Ok(chunk) => Ok(chunk),
             Err(FramesError::Absent) => Ok(BackwardChunk::default()),
@@ -76,7 +76,7 @@ impl BackwardRead {
                 let first = chunk.events.len();
                 chunk.events.extend(batches.iter().flat_map(|batch| batch.events()).filter(is_wanted));
                 chunk.events[first..].reverse();
-                bytes += u64::from(frame.header.payload_bytes).max(LOOK_BYTES);
+                bytes += u64::from(frame.header.payload_bytes).max(FRAME_COST_BYTES_MIN);
                 if bytes >= READ_BYTES {
                     chunk.next = Some(Offset(frame.header.base_offset)).filter(|next| *next > offsets.start);
                     return Ok(chunk);

@@ -1,4 +1,4 @@
-//! A search for one event in all of the log.
+//! Searches the whole log for one event.
 
 use fanfare_log::{Frame, Log};
 use fanfare_model::{AccountId, EventIdHash};
@@ -14,7 +14,7 @@ use crate::{
     machine::first_index,
 };
 
-/// A search for an event of the account, backwards from the end of the log that was applied when it was made.
+/// A backward search for an event, starting at the last entry that was applied when the search was created.
 pub(crate) struct EventSearch {
     pub(super) log: Log,
     pub(super) view: ReadView,
@@ -23,7 +23,7 @@ pub(crate) struct EventSearch {
 }
 
 impl EventSearch {
-    /// Ends soon after `stop`, without a result. Blocking.
+    /// Runs the search, blocking the thread. Returns `Absent` soon after `stop` is cancelled.
     pub(crate) fn run(&self, stop: &CancellationToken) -> Result<Option<StoredEvent>, FramesError> {
         let key = index_keys::event_key(self.account, self.id);
         let log_start = self.view.positions.log_start;

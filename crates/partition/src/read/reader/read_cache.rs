@@ -1,7 +1,7 @@
-//! Frames that were read from disk lately, for the next reader of the same part of the log.
+//! A cache of frames recently read from disk.
 //!
-//! Readers that fell behind for the same reason stand close together. The first one reads from disk, the others find its
-//! frames here. Committed frames never change, so an entry of the cache is never stale.
+//! Readers that fall behind for the same reason tend to be at similar offsets. The first one reads from disk, and the
+//! others find the frames here. Committed frames are immutable, so the cache is never stale.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -13,7 +13,7 @@ use tokio::time::{Duration, Instant};
 use crate::budgets::BudgetShare;
 
 const RANGES_MAX: usize = 16;
-/// The cache is emptied when it was not used for this time.
+/// The cache is cleared after being idle for this long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// Consecutive frames, shared.
@@ -24,7 +24,7 @@ pub(super) struct FrameRange {
     first: usize,
 }
 
-/// The last range may exceed the budget, so that one read is always kept.
+/// An LRU cache of frame ranges. The newest range is kept even if it exceeds the budget.
 pub(crate) struct ReadCache {
     budget: Arc<BudgetShare>,
     state: Mutex<CacheState>,
@@ -32,7 +32,7 @@ pub(crate) struct ReadCache {
 
 #[derive(Default)]
 struct CacheState {
-    /// Ascending by time of use.
+    /// Least recently used first.
     ranges: VecDeque<FrameRange>,
     /// Sum of the ranges' payloads.
     bytes: u64,
@@ -41,10 +41,10 @@ struct CacheState {
     inserts: usize,
 }
 
-/// The cache's answer for an offset.
+/// The result of a cache lookup.
 pub(super) enum Lookup {
     Frames(FrameRange),
-    /// The offset begins the frame at this index, behind a cached range.
+    /// The offset directly follows a cached range, so its frame has this index.
     NextIndex(u64),
     Miss,
 }
@@ -67,7 +67,7 @@ impl FrameRange {
         begins && self.frames.last().is_some_and(|frame| offset < end_of(frame))
     }
 
-    /// The range from the frame that holds `offset` on.
+    /// Advances the range to the frame that contains `offset`.
     fn from(mut self, offset: Offset) -> Self {
         self.first = self.frames.partition_point(|frame| end_of(frame) <= offset);
         self
@@ -146,7 +146,7 @@ mod tests {
         ReadCache::new(Arc::new(Budgets::new(limits, 1).share()))
     }
 
-    /// Frames of ten events each, `first_index` being the one from offset `first_index * 10`.
+    /// Builds frames of ten events each, starting at offset `first_index * 10`.
     fn range(first_index: u64, frames: u64, payload_bytes: u32) -> FrameRange {
         let frame = |index| Frame {
             header: FrameHeader {
@@ -193,7 +193,7 @@ mod tests {
         read_cache.insert(&range(100, 1, 1 << 20));
         assert!(indexes(&read_cache, 0).is_ok() && indexes(&read_cache, 20).is_err());
         read_cache.insert(&range(200, 1, 64 << 20));
-        assert!(indexes(&read_cache, 2000).is_ok(), "one alone may be larger");
+        assert!(indexes(&read_cache, 2000).is_ok(), "a single range may exceed the budget");
         assert!(indexes(&read_cache, 0).is_err() && indexes(&read_cache, 1000).is_err());
     }
 }

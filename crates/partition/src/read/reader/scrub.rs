@@ -1,4 +1,4 @@
-//! The search for damage that nobody reads.
+//! Background scrubbing, which detects corruption in data that is rarely read.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::Reader;
 use crate::machine::first_index;
 
-/// Payload read at once.
+/// Payload bytes per read.
 const READ_BYTES: u64 = 1 << 20;
 
 impl Reader {
@@ -16,14 +16,14 @@ impl Reader {
     pub(crate) async fn scrub(&self, bytes_per_second: u32) {
         let log = self.group.log();
         let mut next = first_index(&log.bounds());
-        // The newest segment is read soon after it was written, by followers and deliveries.
+        // Skip the active segment, which followers and delivery read soon after it is written.
         let end = sealed_end(log);
         while next < end && log.damage().is_none() {
             let reading = log.clone();
             let read = move || reading.read(next, end, READ_BYTES);
             let frames = match self.parts.environment.run_blocking(read).await {
                 Ok(frames) => frames,
-                // Retention was faster.
+                // These entries were purged during the scrub.
                 Err(ReadError::Purged { purged, .. }) => {
                     next = purged + 1;
                     continue;
@@ -31,7 +31,7 @@ impl Reader {
                 Err(error) => {
                     tracing::error!(
                         partition = %self.parts.id, %error,
-                        "found damage in the log; a replica that has whole peers is made again from them"
+                        "found damage in the log; the replica will be rebuilt if its peers are intact"
                     );
                     return;
                 }
@@ -44,7 +44,7 @@ impl Reader {
     }
 }
 
-/// Index after the last frame that will not be truncated or extended any more, but for rare cases.
+/// Returns the index after the last sealed segment. Frames below it are only rarely truncated.
 fn sealed_end(log: &Log) -> u64 {
     let sealed = log.segments().into_iter().rev().find(|segment| segment.sealed);
     sealed.map_or(0, |segment| segment.last.index + 1)

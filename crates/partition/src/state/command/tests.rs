@@ -85,7 +85,7 @@ fn formats_equal_the_golden_file() {
 }
 
 #[test]
-fn cut_extended_or_flipped_bytes_never_panic_and_never_pass_for_the_same_command() {
+fn corrupt_bytes_never_panic_or_decode_to_the_same_command() {
     for (name, command) in commands() {
         let bytes = command.encode();
         for end in 0..bytes.len() {
@@ -104,7 +104,7 @@ fn cut_extended_or_flipped_bytes_never_panic_and_never_pass_for_the_same_command
 }
 
 #[test]
-fn newer_version_is_refused_by_number() {
+fn newer_version_is_rejected() {
     let (_, command) = commands().remove(0);
     let mut bytes = command.encode();
     bytes[0] = 4;
@@ -113,7 +113,7 @@ fn newer_version_is_refused_by_number() {
 }
 
 #[test]
-fn counters_that_settled_more_than_they_matched_are_refused() {
+fn counters_with_more_settled_than_matched_are_rejected() {
     let mut out = Writer::new();
     encode_counters(&mut out, &Counters { matched: 4, settled: BTreeMap::from([(Outcome::Delivered, 5)]) });
     assert_eq!(decode_counters(&mut Reader::new(out.as_slice(), "test")), Err(CodecError::Value("counters")));

@@ -1,4 +1,4 @@
-//! Lost entries: their offsets stay taken, and nothing else changes.
+//! Fillers reserve the offsets of lost entries and change nothing else.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Which choices of a subscription are kept.
+//! Retention of a subscription's earlier filters.
 
 use super::*;
 use crate::state::subscription_ledger::FILTERS_MAX;
@@ -36,7 +36,7 @@ fn filter_is_kept_until_all_below_its_end_is_settled() {
 }
 
 #[test]
-fn equal_or_unused_filter_takes_no_room() {
+fn identical_or_unused_filter_takes_no_slot() {
     let mut bench = Bench::new();
     let mut change = |revision, filter: &str, events| {
         let attachment = bench.attach_filter(1, (1, revision), filter.as_bytes(), Start::Next).unwrap();
@@ -63,7 +63,7 @@ fn equal_or_unused_filter_takes_no_room() {
 }
 
 #[test]
-fn more_or_larger_specs_than_are_kept_are_refused_and_change_nothing() {
+fn too_many_or_oversized_filters_are_rejected() {
     let mut bench = Bench::new();
     let large = vec![b'x'; FILTER_BYTES_MAX + 1];
     assert_eq!(bench.attach_filter(1, (1, 1), &large, Start::Next), Err(Refusal::Filter));

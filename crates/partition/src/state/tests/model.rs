@@ -1,5 +1,5 @@
-//! Any sequence of commands: a model that keeps every event of every subscription in a list agrees with the counters,
-//! refused commands change nothing, and replicas agree byte for byte, however they came to the state.
+//! Property tests over arbitrary command sequences. The counters must match a model that tracks every event, rejected
+//! commands must change nothing, and replicas must reach byte-identical state by any route.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::state::cursor_ledger::CursorLedger;
 
 const SUBSCRIPTIONS: u8 = 4;
 
-/// Numbers that a case takes its choices from (splitmix64).
+/// A source of random choices for one test case (splitmix64).
 #[derive(Clone)]
 struct Choices(u64);
 
@@ -38,7 +38,7 @@ struct Account {
     epoch: u64,
     from: u64,
     revision: u64,
-    /// Every choice since it was attached, and from where on it held.
+    /// Every filter since the subscription was attached, with its start offset.
     filters: Vec<(u64, u8)>,
     matched_to: Option<u64>,
     read_to: Option<u64>,
@@ -60,7 +60,7 @@ struct Model {
 }
 
 impl Account {
-    /// A filter is a number; it chooses the events whose offsets it divides.
+    /// Returns the filter in effect at `offset`. A filter is a number that matches the offsets divisible by it.
     fn filter_at(&self, offset: u64) -> u8 {
         let (_, filter) =
             self.filters.iter().rev().find(|(from, _)| *from <= offset).expect("it is attached");
@@ -84,7 +84,7 @@ impl Account {
         self.parked.clear();
     }
 
-    /// The first offset that a trim must not pass: what was not read is not looked at one by one.
+    /// Returns the first offset that a trim must keep. Unread events are treated as one range.
     fn floor(&self, frontier: u64) -> u64 {
         let read_to = self.read_to.unwrap_or(u64::MAX);
         let held = self.unsettled.range(..read_to).next().copied().unwrap_or(u64::MAX);
@@ -173,7 +173,7 @@ impl Model {
         (Command::Trim { term: TERM, to: Offset(to), position }, result)
     }
 
-    /// An advance that a correct leader could send: some subscriptions counted, read, settled and parked a bit further.
+    /// Generates a valid advance in which some subscriptions match, read, settle and park more events.
     fn advance(&mut self) -> Advance {
         let frontier = self.choices.within(self.frontier, self.end);
         let mut cursors = Vec::new();
@@ -231,7 +231,7 @@ impl Model {
         CursorAdvance { subscription, epoch, matched, matched_to, settled, record }
     }
 
-    /// An advance with one number or position changed.
+    /// Corrupts one count or position in the advance.
     fn damage(&mut self, advance: &mut Advance) {
         let choices = &mut self.choices;
         let by = choices.within(1, 3);
@@ -257,7 +257,7 @@ impl Model {
     }
 }
 
-/// Parks some keys of the account's events below `read_to`, and tells the change against the keys parked before.
+/// Parks some keys of the events below `read_to` and returns the delta from the previously parked keys.
 fn park(choices: &mut Choices, account: &mut Account, read_to: u64) -> Option<RecordChange> {
     let parks: Vec<bool> = (0..5).map(|_| choices.chance(30)).collect();
     let held = account.unsettled.range(..read_to).copied();
@@ -296,7 +296,7 @@ fn assert_adds_up(state: &PartitionState) {
     }
 }
 
-/// Whatever is still to be matched or settled finds the choice that held when it was published, and no other is kept.
+/// Asserts that the attachment keeps exactly the filters needed for its unmatched and unsettled events.
 fn assert_choices(attachment: &Attachment, account: &Account, model: &Model) {
     assert_eq!(attachment.filter_revision(), account.revision);
     let floor = account.floor(model.frontier);
@@ -338,11 +338,11 @@ fn assert_like(state: &PartitionState, model: &Model) {
 struct Trace {
     state: PartitionState,
     log: Vec<Frame>,
-    /// After how many frames, and the state then.
+    /// Pairs of frame count and checkpoint.
     checkpoints: Vec<(usize, Vec<u8>)>,
 }
 
-/// The next frame, and what should become of it, as far as that is known.
+/// Generates the next frame and, if the model can predict it, the expected result.
 fn next_frame(model: &mut Model, script: &mut Script, step: u8) -> (Frame, Option<Result<(), Refusal>>) {
     let number = u8::try_from(model.choices.below(SUBSCRIPTIONS.into())).unwrap();
     let (command, expected) = match step {
@@ -380,7 +380,7 @@ fn run(seed: u64, steps: &[u8]) -> Trace {
             assert_eq!(result, expected, "{frame:?}");
             assert_like(&run.state, &model);
         } else if result.is_ok() {
-            // The change made another correct advance, which the model does not know: go on from before it.
+            // The corruption produced another valid advance that the model does not track, so roll it back.
             run.state = PartitionState::restored(&before, Stream::Events).unwrap();
             run.log.iter().for_each(|frame| run.state.observe(&frame.header));
             script.next_index -= 1;
@@ -404,7 +404,7 @@ proptest! {
             replica.apply(frame, ApplyMode::Live).unwrap();
         }
         prop_assert_eq!(&replica.checkpoint(), &last);
-        // A replica that restores a checkpoint replays the log up to it for what is derived, and goes on from there.
+        // A replica that restores a checkpoint replays the log up to it to rebuild derived state, then continues.
         let cuts = run.checkpoints.iter().step_by(7);
         for (count, bytes) in cuts {
             let mut replica = PartitionState::restored(bytes, Stream::Events).unwrap();

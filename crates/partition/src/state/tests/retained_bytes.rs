@@ -63,7 +63,7 @@ fn replayed_entries_are_not_counted_again() {
 }
 
 #[test]
-fn checkpoint_of_another_stream_is_refused() {
+fn checkpoint_of_another_stream_is_rejected() {
     let checkpoint = PartitionState::new(Stream::DeadLetters).checkpoint();
     assert!(PartitionState::restored(&checkpoint, Stream::Events).is_err());
     assert!(PartitionState::restored(&checkpoint, Stream::DeadLetters).is_ok());

@@ -49,7 +49,7 @@ fn entries_that_do_not_follow_the_newest_are_errors() {
 }
 
 #[test]
-fn entries_without_room_for_their_offsets_are_errors() {
+fn entries_with_overflowing_offsets_are_errors() {
     let next_offset = u64::MAX - 2;
     let anchor = Anchor { position: Position { term: TERM, leader: 1, index: 1 }, next_offset };
     for mode in [ApplyMode::Live, ApplyMode::Replay] {
