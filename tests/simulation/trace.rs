@@ -15,7 +15,7 @@ use crate::node::PARTITIONS;
 /// Messages of the product's log that the report counts, and the events that they tell of.
 const TOLD: [(&str, &str); 2] = [
     ("installed a snapshot", "a replica was filled by a snapshot"),
-    ("cut entries", "entries that no majority had were cut"),
+    ("truncating entries", "entries that no majority had were cut"),
 ];
 
 /// The message with which a leader begins to deliver, before the index of its partition.

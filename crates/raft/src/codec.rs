@@ -1,8 +1,7 @@
-//! Readers of little-endian fields, with one error.
+//! Helpers for decoding little-endian fields.
 //!
-//! Each stored or sent unit starts with a version byte; the pieces inside it have none of their own. A
-//! decoder refuses what it does not know and what is cut short, and never panics on bytes from disk or
-//! network.
+//! Every stored or transmitted unit starts with a version byte, and nested values have none of their own. Decoders
+//! reject unknown and truncated input, and never panic on bytes from disk or the network.
 
 use bytes::{Buf, Bytes};
 
@@ -14,7 +13,7 @@ pub(crate) fn expect_version(from: &mut impl Buf, known: u8, what: &'static str)
     if take_u8(from)? == known { Ok(()) } else { Err(Malformed(what)) }
 }
 
-/// Refuses bytes left over: they would be a later version's, or garbage.
+/// Rejects trailing bytes, which indicate either a newer version or corruption.
 pub(crate) fn finish(from: impl Buf, what: &'static str) -> Result<(), Malformed> {
     if from.has_remaining() { Err(Malformed(what)) } else { Ok(()) }
 }
@@ -43,9 +42,9 @@ pub(crate) fn take_u64(from: &mut impl Buf) -> Result<u64, Malformed> {
     from.try_get_u64_le().map_err(|_| CUT_SHORT)
 }
 
-/// Shares memory if `from` is a `Bytes`.
+/// Does not copy if `from` is a `Bytes`.
 pub(crate) fn take_bytes(from: &mut impl Buf, length: usize) -> Result<Bytes, Malformed> {
     if from.remaining() < length { Err(CUT_SHORT) } else { Ok(from.copy_to_bytes(length)) }
 }
 
-const CUT_SHORT: Malformed = Malformed("bytes: cut short");
+const CUT_SHORT: Malformed = Malformed("bytes: truncated");

@@ -1,4 +1,4 @@
-//! Errors of opening a group, of proposals and of membership changes.
+//! Errors from opening a group, proposing entries and changing membership.
 
 use std::ops::Range;
 
@@ -19,8 +19,8 @@ pub enum OpenError {
     },
     #[error("open group {group}: {reason}")]
     Group { group: GroupId, reason: String },
-    /// Files of this group are damaged, or of no use to this program; other groups of the store may be sound. The group
-    /// does not open, so none of its `offsets` can be read.
+    /// The group's files are damaged or unsupported by this binary, so none of its `offsets` can be read. Other groups
+    /// in the store may be intact.
     #[error("open group {group}: {failure}; {}", .failure.remedy())]
     Unusable { group: GroupId, failure: GroupFailure, offsets: Range<u64> },
 }
@@ -33,13 +33,13 @@ impl OpenError {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Not proposed; another replica may lead.
-    #[error("this replica does not lead")]
+    /// The entry was not proposed. Another replica may be the leader.
+    #[error("this replica is not the leader")]
     NotLeader { leader: Option<ReplicaId> },
-    /// Certainly not applied in that term.
+    /// The proposal's term has ended. The entry was not applied.
     #[error("the term has ended")]
     TermEnded,
-    /// Possibly applied.
+    /// The entry may or may not have been committed.
     #[error("the outcome is unknown: leadership was lost before the entry was applied")]
     Unknown,
     #[error("the group has stopped")]
@@ -50,6 +50,6 @@ pub enum ProposeError {
 pub enum MembershipError {
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    #[error("change the members: {reason}")]
+    #[error("cannot change the membership: {reason}")]
     Refused { reason: String },
 }

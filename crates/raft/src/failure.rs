@@ -1,25 +1,25 @@
-//! The reasons for which one group stops for good while the node and its other groups go on.
+//! Failures that stop one group permanently while the rest of the node keeps running.
 
 use std::sync::{Arc, OnceLock};
 
 use fanfare_log::ReadError;
 
-/// Bytes of an entry or a checkpoint that a machine cannot use. They passed their checksums, so another read gives the
-/// same bytes.
+/// The reason why a state machine cannot use an entry or checkpoint. The bytes passed their checksums, so reading them
+/// again will not help.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MachineError {
-    /// Written by a newer program.
+    /// The data was written by a newer version.
     #[error("{detail}")]
     Newer { detail: String },
-    /// No newer program is known to understand them, or they break an invariant of the machine.
+    /// The data is malformed or violates an invariant of the state machine.
     #[error("{detail}")]
     Invalid { detail: String },
-    /// Encrypted with a key that the machine does not have.
+    /// The data is encrypted with a key that this node does not have.
     #[error("{detail}")]
     KeyMissing { detail: String },
 }
 
-/// A machine could not be rebuilt from its log.
+/// The state machine could not be rebuilt from the log.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     #[error(transparent)]
@@ -32,26 +32,26 @@ pub enum RecoveryError {
     },
 }
 
-/// The cause of a group's end. Nothing was cut, and a restart comes to the same end.
+/// The reason why a group stopped. The log has not been truncated, and a restart will fail in the same way.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GroupFailure {
-    /// A file is damaged, or does not fit the others; `detail` names file and place.
+    /// A file is corrupt or inconsistent with the others. `detail` gives the file and position.
     #[error("{detail}")]
     Damaged { detail: String },
-    /// A committed entry is intact, and this program cannot apply it.
+    /// A committed entry is intact, but this binary cannot apply it.
     #[error("entry {index} cannot be applied: {error}")]
     Entry { index: u64, error: MachineError },
-    /// The leader's log and this replica's give the same entry different offsets. The entry was not acknowledged.
+    /// The leader and this replica assign different offsets to the same entry. The entry was not acknowledged.
     #[error(
-        "the replicas have diverged: entry {index} begins at offset {leader_offset} at its leader, and at {own_offset} here"
+        "the replicas have diverged: entry {index} starts at offset {leader_offset} on the leader, but at {own_offset} on this replica"
     )]
     Diverged { index: u64, leader_offset: u64, own_offset: u64 },
-    /// The engine asks to cut entries from `first_cut` on, and those up to `applied` are applied. Nothing was cut.
+    /// openraft tried to truncate entries that are already applied. The truncation was not performed.
     #[error(
-        "entries from {first_cut} on are to be cut, and those up to {applied} are committed and applied here"
+        "cannot truncate the log from entry {first_cut}: entries up to {applied} are committed and applied"
     )]
     AppliedTruncated { first_cut: u64, applied: u64 },
-    /// The state of a checkpoint or snapshot is intact, and this program cannot read it.
+    /// A checkpoint or snapshot is intact, but this binary cannot decode its state.
     #[error("the state in {file} cannot be read: {error}")]
     State { file: String, error: MachineError },
 }
@@ -61,7 +61,7 @@ impl GroupFailure {
         Self::Damaged { detail: detail.to_string() }
     }
 
-    /// Advice to the operator: a sentence without a full stop.
+    /// Returns recovery instructions for the operator, without a trailing period.
     #[must_use]
     pub fn remedy(&self) -> &'static str {
         match self {
@@ -69,23 +69,23 @@ impl GroupFailure {
                 "remove this replica so that its peers rebuild it, or restore the directory from a backup"
             }
             Self::Diverged { .. } | Self::AppliedTruncated { .. } => {
-                "keep the directory for an investigation, remove this replica and place a new one on this node"
+                "keep the directory for investigation, then remove this replica and create a new one on this node"
             }
             Self::Entry { error: MachineError::Newer { .. }, .. }
             | Self::State { error: MachineError::Newer { .. }, .. } => {
-                "upgrade this node to the program that wrote it, and start it again"
+                "upgrade this node to the version that wrote the data, then restart it"
             }
             Self::Entry { error: MachineError::Invalid { .. }, .. }
             | Self::State { error: MachineError::Invalid { .. }, .. } => {
-                "start the program that wrote it again, or restore the directory from a backup"
+                "run the version that wrote the data, or restore the directory from a backup"
             }
             Self::Entry { error: MachineError::KeyMissing { .. }, .. }
             | Self::State { error: MachineError::KeyMissing { .. }, .. } => {
-                "add that key to this node's keys, which are those of the other nodes, and start it again"
+                "add that key to this node, which must have the same keys as the other nodes, then restart it"
             }
         }
     }
 }
 
-/// The first failure of a replica, shared by those who meet failures and those who answer with them.
+/// Records a replica's first failure. Shared between the components that detect and report failures.
 pub(crate) type FailureLatch = Arc<OnceLock<GroupFailure>>;

@@ -54,10 +54,10 @@ use crate::{
     },
 };
 
-/// Requests of other replicas that wait for the owner of the group.
+/// Maximum number of forwarded requests queued for the group's owner.
 const FORWARDED_MAX: usize = 4096;
 
-/// One Raft group of this node. Cheap to clone.
+/// A handle to this node's replica of a Raft group. Cheap to clone.
 pub struct Group<S: StateMachine> {
     machine: Arc<RwLock<S>>,
     replica: Arc<Replica>,
@@ -70,14 +70,16 @@ impl<S: StateMachine> Clone for Group<S> {
 }
 
 impl<S: StateMachine> Group<S> {
-    /// Recovers machine and log of one replica and starts its tasks. Does not wait for a leader, but a group whose
-    /// only voter is this replica has begun to elect it. `log` is the log named after `group`, opened for `replica`.
+    /// Recovers a replica's state machine and starts its tasks. `log` must be the log named after `group`, opened for
+    /// `replica`.
+    ///
+    /// Does not wait for a leader. If this replica is the only voter, its election has started on return.
     ///
     /// # Errors
-    /// If checkpoint or log are damaged, do not fit each other, or cannot be read.
+    /// If the checkpoint or log is damaged or unreadable, or they are inconsistent with each other.
     ///
     /// # Panics
-    /// If the group is open on this host already.
+    /// If the group is already open on this host.
     pub async fn open(
         host: &Host,
         group: GroupId,
@@ -91,7 +93,7 @@ impl<S: StateMachine> Group<S> {
         Ok(Self { machine, replica: Arc::new(replica) })
     }
 
-    /// First start of a new group: makes `founders` its voters. Does nothing if the group has a log already.
+    /// Bootstraps a new group with `founders` as its voters. Does nothing if the group already has a log.
     ///
     /// # Errors
     /// If the group has stopped.
@@ -103,7 +105,7 @@ impl<S: StateMachine> Group<S> {
         let own = self.replica.identity.replica;
         assert!(founders.contains_key(&own.0), "a replica initializes only a group that it is a member of");
         match self.replica.raft.initialize(founders).await {
-            // The engine campaigns by itself; a second campaign would make the answers to the first one void.
+            // The engine starts an election automatically. A second one would invalidate the votes for the first.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(RaftError::APIError(InitializeError::NotInMembers(_)) | RaftError::Fatal(_)) => {
                 Err(ProposeError::Stopped)
@@ -111,11 +113,11 @@ impl<S: StateMachine> Group<S> {
         }
     }
 
-    /// Hands a proposal to Raft, bound to `term`. Proposals handed over by one task keep their order.
-    /// Bounded: waits while too many are in flight.
+    /// Proposes an entry that may be appended only in `term`. Proposals from one task keep their order. Waits while too
+    /// many proposals are in flight.
     ///
     /// # Errors
-    /// If this replica does not lead in `term`. The proposal is then certainly not applied.
+    /// If this replica is not the leader in `term`. The proposal is then guaranteed not to be applied.
     ///
     /// # Panics
     /// If the proposal's kind is 0 or 255.
@@ -124,11 +126,11 @@ impl<S: StateMachine> Group<S> {
         term: u64,
         proposal: Proposal,
     ) -> Result<PendingProposal<S::Reply>, ProposeError> {
-        assert!(is_application(proposal.kind), "kinds 0 and 255 are not the proposer's");
+        assert!(is_application(proposal.kind), "kinds 0 and 255 are reserved");
         self.replica.propose(term, proposal).await
     }
 
-    /// This replica.
+    /// Returns this replica's id.
     #[must_use]
     pub fn replica(&self) -> ReplicaId {
         self.replica.identity.replica
@@ -139,19 +141,21 @@ impl<S: StateMachine> Group<S> {
         self.replica.role.clone()
     }
 
-    /// The lease to look at right before each action of a leader. The role follows it within a moment.
+    /// Returns the leader lease. Check it immediately before each leader-only action, because the role lags slightly.
     #[must_use]
     pub fn lease(&self) -> LeaderLease {
         self.replica.lease.clone()
     }
 
-    /// True if this replica leads and may act now: nobody else has acknowledged anything that it does not know.
+    /// Returns true if this replica is the leader and its lease is valid, so that no other replica can have
+    /// acknowledged writes that it lacks.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.replica.calls.leadership.is_valid()
     }
 
-    /// Reads the machine between two applied runs. Keep it short: applying waits.
+    /// Reads the state machine between two batches of applied entries. Keep the closure short, because it blocks
+    /// applying.
     pub fn read<R>(&self, look: impl FnOnce(&S) -> R) -> R {
         look(&self.machine.read())
     }
@@ -161,81 +165,85 @@ impl<S: StateMachine> Group<S> {
         &self.replica.applier.log
     }
 
-    /// The damage or the entry that the group failed of, if it did. A failed disk is not among them.
+    /// Returns the reason why the group failed, if it has. Store-wide disk failures are not included.
     #[must_use]
     pub fn failure(&self) -> Option<&GroupFailure> {
         self.replica.applier.failure.get()
     }
 
-    /// Returns when this replica has applied everything that was applied anywhere before the call: what was acknowledged to
-    /// anybody is seen by a [`Self::read`] after it. Costs a leader nothing, and any other replica a question to the leader.
+    /// Waits until this replica has applied every entry that any replica had applied before the call. A subsequent
+    /// [`Self::read`] therefore observes all acknowledged writes. This is local on the leader, and costs a follower one
+    /// round trip.
     ///
     /// # Errors
-    /// If no leader is known, or the leader does not answer within a second.
+    /// If no leader is known, or the leader does not respond within a second.
     pub async fn ensure_linearizable(&self) -> Result<(), PeerError> {
         self.replica.calls.ensure_linearizable().await
     }
 
-    /// Sends a request to another replica, whose owner answers it. Those to one replica arrive in order, or not at all:
-    /// what was under way when the connection breaks is lost.
+    /// Sends a request to the owner of another replica. Requests to one replica arrive in order, but those in flight
+    /// are lost if the connection breaks.
     ///
     /// # Errors
-    /// If the request was certainly not sent.
+    /// If the request could not be sent.
     pub async fn forward(&self, to: ReplicaId, request: Payload) -> Result<ForwardedResponse, PeerError> {
         self.replica.calls.forward(to, request).await
     }
 
-    /// The requests that other replicas forward to this one, those of each replica in order. Until this is called they are
-    /// refused.
+    /// Returns the queue of requests forwarded to this replica, in order per sender. Requests are rejected until this
+    /// has been called.
     ///
     /// # Panics
-    /// If it was called before.
+    /// If called more than once.
     #[must_use]
     pub fn forwarded_requests(&self) -> mpsc::Receiver<ForwardedRequest> {
         let (sender, requests) = mpsc::channel(FORWARDED_MAX);
-        assert!(self.replica.calls.forwarded.set(sender).is_ok(), "a group has one owner that answers");
+        assert!(self.replica.calls.forwarded.set(sender).is_ok(), "forwarded_requests was already called");
         requests
     }
 
-    /// Adds a replica that receives the log and does not vote. Leader only; returns when the change is committed, not
-    /// when the learner has caught up.
+    /// Adds a learner, which receives the log but does not vote. Returns when the change is committed, without waiting
+    /// for the learner to catch up.
     ///
     /// # Errors
-    /// If this replica does not lead, or another change is in progress.
+    /// If this replica is not the leader, or another change is in progress.
     pub async fn add_learner(&self, member: Member) -> Result<(), MembershipError> {
         let (replica, node) = member.into_node();
         self.replica.membership_changed(self.replica.raft.add_learner(replica, node, false).await)
     }
 
-    /// Makes exactly these members vote; former voters leave the group. Leader only; each must be a learner or voter.
+    /// Replaces the set of voters. Each must already be a learner or voter. Former voters are removed from the group.
     ///
     /// # Errors
-    /// If this replica does not lead, or another change is in progress.
+    /// If this replica is not the leader, or another change is in progress.
     pub async fn set_voters(&self, replicas: BTreeSet<ReplicaId>) -> Result<(), MembershipError> {
         let voters = replicas.into_iter().map(|replica| replica.0).collect();
         let change = ChangeMembers::ReplaceAllVoters(voters);
         self.replica.membership_changed(self.replica.raft.change_membership(change, false).await)
     }
 
-    /// The members as this replica knows them.
+    /// Returns this replica's view of the membership.
     #[must_use]
     pub fn members(&self) -> GroupMembership {
         self.replica.members()
     }
 
-    /// True if every other voter runs and can be reached, now: the group goes on without this replica. Takes a second at most.
+    /// Returns true if every other voter is currently reachable, so that the group can continue without this replica.
+    /// Takes at most one second.
     pub async fn others_answer(&self) -> bool {
         self.replica.calls.others_answer(&self.replica.members().voters).await
     }
 
-    /// Takes the next step on the way to exactly the `wanted` members: one that the group lacks becomes a learner; when
-    /// those have the log, and `may_vote`, all the wanted vote and everybody else leaves. Leader only. True if nothing is
-    /// left to do; otherwise call again after a while. One step takes 5 s at most.
+    /// Performs the next step towards the `wanted` membership, if this replica is the leader.
+    ///
+    /// Missing members are added as learners. Once they have caught up and `may_vote` is true, the wanted members
+    /// become the voters and all others are removed. Returns true if nothing is left to do, and otherwise should be
+    /// called again later. A step takes at most 5 s.
     pub async fn change_members(&self, wanted: &[Member], may_vote: bool) -> bool {
         self.replica.change_members(wanted, may_vote).await
     }
 
-    /// Asks replica `to` to lead instead of this one. The role tells when it does.
+    /// Starts a leadership transfer to replica `to`. Watch the role to detect when it completes.
     ///
     /// # Errors
     /// If the group has stopped.
@@ -243,22 +251,25 @@ impl<S: StateMachine> Group<S> {
         self.replica.raft.trigger().transfer_leader(to.0).await.map_err(|_| ProposeError::Stopped)
     }
 
-    /// Gives the leadership to another voter, when all proposals under way are applied; to one of `avoided` only if no other
-    /// answers. True if another replica leads then; false of a replica that does not lead, or has no successor. Takes 2 s at
-    /// most.
+    /// Waits for in-flight proposals to be applied, then transfers leadership to another voter. Chooses one in
+    /// `avoided` only if no other responds.
+    ///
+    /// Returns true if another replica took over, and false if this replica is not the leader or no successor took
+    /// over. Takes at most 2 s.
     pub async fn hand_over(&self, avoided: &BTreeSet<ReplicaId>) -> bool {
         self.replica.hand_over(avoided).await
     }
 
-    /// As [`Self::hand_over`], to replica `to` alone.
+    /// Like [`Self::hand_over`], but transfers only to replica `to`.
     ///
     /// # Errors
-    /// If this replica does not lead, or `to` cannot take over at once. Nothing is changed then.
+    /// If this replica is not the leader, or `to` cannot take over immediately.
     pub async fn offer_leadership(&self, to: ReplicaId) -> Result<(), LeadershipError> {
         self.replica.offer_leadership(to).await
     }
 
-    /// Writes a checkpoint if anything was applied since the last, and stops the group's tasks. The store stays open.
+    /// Stops the group's tasks and writes a checkpoint if anything was applied since the last one. The store stays
+    /// open.
     pub async fn shutdown(&self) {
         self.replica.shutdown().await;
     }
@@ -266,7 +277,7 @@ impl<S: StateMachine> Group<S> {
 
 #[cfg(test)]
 impl<S: StateMachine> Group<S> {
-    /// A proposal of a proposer with a stale view of the role.
+    /// Proposes without checking the role, like a caller whose view of it is stale.
     pub(crate) async fn submit_unchecked(
         &self,
         term: u64,
@@ -276,7 +287,7 @@ impl<S: StateMachine> Group<S> {
         self.replica.submit(term, proposal, permit).await
     }
 
-    /// How often the engine wakes until `end`. It reports each time.
+    /// Counts the engine's wakeups until `end`. It publishes metrics on each one.
     pub(crate) async fn engine_wakes(&self, end: impl Future<Output = ()>) -> u64 {
         let mut reports = self.replica.raft.metrics();
         reports.borrow_and_update();

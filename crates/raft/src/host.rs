@@ -1,5 +1,4 @@
-//! The parts that all groups of one node share: their timing, transport and environment, and the inbox of those that
-//! are open.
+//! Resources shared by all groups on a node: timing, transport, environment and the inbox.
 
 use std::{
     num::NonZeroU64,
@@ -20,12 +19,12 @@ use crate::transport::{
     throttle::LearnerThrottle,
 };
 
-/// When replicas speak and how long they wait, for all groups of a cluster alike.
+/// Heartbeat and election timing. Must be the same for all groups in a cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     pub heartbeat_ms: u64,
-    /// A follower campaigns when it has heard no leader for `election_max_ms`, the leader's lease, plus a random time
-    /// between `election_min_ms` and `election_max_ms`.
+    /// A follower starts an election when it has received nothing from a leader for `election_max_ms` (the leader
+    /// lease) plus a random time between `election_min_ms` and `election_max_ms`.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
 }
@@ -39,11 +38,11 @@ impl Default for Timing {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HostOptions {
     pub timing: Timing,
-    /// Bytes a second that this node sends to learners beyond those of new entries; none is no limit.
+    /// Bytes per second that this node may send to learners in addition to new entries. `None` means unlimited.
     pub catch_up_bytes: Option<NonZeroU64>,
 }
 
-/// Carries the groups of one node and receives their peers' messages. Cheap to clone.
+/// Hosts a node's groups and receives their peers' messages. Cheap to clone.
 #[derive(Clone)]
 pub struct Host {
     shared: Arc<Shared>,
@@ -51,7 +50,7 @@ pub struct Host {
 
 struct Shared {
     options: HostOptions,
-    /// Heartbeats leave at whole multiples of their interval after this.
+    /// Heartbeats are sent at multiples of the heartbeat interval after this time.
     started: Instant,
     store: Store,
     peers: Arc<Peers>,
@@ -87,13 +86,13 @@ impl Host {
         }
     }
 
-    /// The host of a node that is alone, with the default timing.
+    /// Creates a host for a single-node deployment, with default timing.
     #[must_use]
     pub fn without_peers(store: Store, environment: Environment) -> Self {
         Self::new(HostOptions::default(), store, Arc::new(NoPeers), environment)
     }
 
-    /// Elections that the groups of this host have seen won since it was made, re-elections included.
+    /// Returns the number of successful elections that this host's groups have observed, including re-elections.
     #[must_use]
     pub fn leader_changes(&self) -> u64 {
         self.shared.leader_changes.load(Ordering::Relaxed)
@@ -103,7 +102,7 @@ impl Host {
         &self.shared.leader_changes
     }
 
-    /// The transport delivers here what peers send to any group of this host.
+    /// Returns the inbox to which the transport must deliver incoming messages.
     #[must_use]
     pub fn inbox(&self) -> &Inbox {
         &self.shared.inbox
@@ -124,7 +123,7 @@ impl Host {
         self.shared.options.timing
     }
 
-    /// When the groups that this host leads send their next heartbeats: all at once.
+    /// Returns the time of the next heartbeat, which is the same for all groups on this host.
     pub(crate) fn next_heartbeat(&self) -> Instant {
         let interval = Duration::from_millis(self.timing().heartbeat_ms);
         let sent = self.shared.started.elapsed().as_millis() / interval.as_millis();

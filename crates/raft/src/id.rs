@@ -1,14 +1,14 @@
-//! Names of groups and of their replicas.
+//! Identifiers for groups and replicas.
 
 use std::fmt;
 
 use fanfare_model::PartitionId;
 pub use fanfare_model::ReplicaId;
 
-/// One Raft group of the cluster. Its text names the group's log and files, so it is path-safe and never changes.
+/// Identifies a Raft group. Its `Display` form is used in file names, so it is path-safe and must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum GroupId {
-    /// Group 0: what should exist.
+    /// Group 0, which holds the cluster's desired state.
     Catalog,
     Partition(PartitionId),
 }

@@ -1,11 +1,11 @@
-//! Replicated groups, each over one log: the only crate that names openraft.
+//! Raft groups, each backed by one log. This is the only crate that depends on openraft.
 //!
-//! A [`Group`] is opened on the [`Host`] of its node.
+//! A [`Group`] is opened on its node's [`Host`].
 //!
-//! The group's log *is* the data: payloads are written once, by `fanfare-log`, and a [`StateMachine`] keeps
-//! positions and counters. A snapshot is *anchored*: it stands at the last trimmed entry, not at the applied
-//! one, and carries the machine's state at a later index; a replica that installs it then streams every
-//! retained entry.
+//! The Raft log is also the data store. Payloads are written once, by `fanfare-log`, and a [`StateMachine`] holds only
+//! positions and counters. Snapshots are therefore *anchored*: a snapshot's log id is the last trimmed entry rather
+//! than the last applied one, while its state comes from a later index. A replica that installs it then receives every
+//! retained entry through normal replication.
 //!
 //! ```text
 //!   log:      purged │ A ................. S ............ applied ......... last
@@ -13,10 +13,10 @@
 //!   snapshot: (A, membership at A, state at S);  entries in (A, S] change derived state only
 //! ```
 //!
-//! Invariant: what is persisted as applied never exceeds what the local log has flushed.
+//! Invariant: the persisted applied index never exceeds the index that the local log has flushed.
 //!
-//! Start with `host`, `group` and `machine`, which form the public API. Below them, `engine` sets up openraft, `storage`
-//! connects it to the log, and `transport` connects it to other nodes.
+//! Start with `host`, `group` and `machine`, which form the public API. Below them, `engine` sets up openraft,
+//! `storage` connects it to the log, and `transport` connects it to other nodes.
 
 mod host;
 
@@ -32,7 +32,7 @@ mod error;
 mod failure;
 mod id;
 
-/// Filter of the engine's log lines that operators need: it calls every stop of a replica an error.
+/// The recommended log filter for openraft, which otherwise logs an error whenever a replica shuts down.
 pub const LOG_FILTER: &str = "openraft=error,openraft::raft::stream_append=off";
 
 pub use self::{

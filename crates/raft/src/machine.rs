@@ -1,8 +1,7 @@
-//! The purpose of a group: the state machine's contract, and the form in which the rest of the crate
-//! holds it.
+//! The [`StateMachine`] trait and its type-erased form.
 //!
-//! openraft's engine is compiled once, for a machine behind a `dyn` reference, and not again for each `S`;
-//! the price is one boxed reply per own proposal.
+//! Using a trait object means that openraft is compiled once instead of once per state machine type. The cost is one
+//! boxed reply per local proposal.
 
 use std::any::Any;
 
@@ -11,24 +10,24 @@ use parking_lot::{RwLock, RwLockWriteGuard};
 
 use crate::failure::{MachineError, RecoveryError};
 
-/// A proposal: one entry of the group's log.
+/// An entry to append to the group's log.
 #[derive(Clone, Debug)]
 pub struct Proposal {
-    /// 1..=254; 0 and 255 are this crate's.
+    /// Must be in `1..=254`. Kinds 0 and 255 are reserved by this crate.
     pub kind: u8,
-    /// How many offsets the entry takes.
+    /// The number of offsets that the entry occupies.
     pub count: u32,
     pub time_ms: u64,
     pub payload: Payload,
 }
 
-/// Part of a machine's state that an applied entry may change.
+/// Which parts of the state an entry may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApplyMode {
-    /// Everything.
+    /// All state.
     Live,
-    /// Only state that is derived from the retained log: the entry is at or below the state index of an installed
-    /// snapshot or checkpoint, whose accumulated state contains its effect.
+    /// Only state derived from the retained log. The entry is at or below the state index of a snapshot or checkpoint,
+    /// so the accumulated state already includes its effect.
     Replay,
 }
 
@@ -39,42 +38,44 @@ pub struct Anchor {
     pub next_offset: u64,
 }
 
-/// A deterministic machine over committed entries. No clock, no IO, no randomness.
+/// A deterministic state machine over committed entries. It must not use clocks, I/O or randomness.
 pub trait StateMachine: Send + Sync + 'static {
     type Reply: Send + Sync + 'static;
-    /// Called for every entry of kind 1..=254, in order.
+    /// Applies an entry. Called in log order for every entry with a kind in `1..=254`.
     ///
     /// # Errors
-    /// If the machine cannot apply the entry. The group fails in front of it: the machine is still read, and never asked
-    /// to apply, publish or checkpoint again.
+    /// An error fails the group at this entry. The state machine may still be read, but is never asked to apply,
+    /// publish or checkpoint again.
     fn apply(&mut self, frame: &Frame, mode: ApplyMode) -> Result<Self::Reply, MachineError>;
-    /// Called once after each run of applied entries (also blanks) and after an installed snapshot, outside the write
-    /// lock: publish positions to watchers here. The proposers of the run have been answered by then, so who is
-    /// answered finds the entry in the machine, but maybe not yet in what is published.
+    /// Publishes positions to watchers. Called outside the write lock after each batch of applied entries (including
+    /// blank ones) and after a snapshot is installed.
+    ///
+    /// The batch's proposers receive their replies first. A proposer can therefore read its entry from the state
+    /// machine before it has been published.
     fn publish(&self, applied: Position);
-    /// The whole accumulated state, versioned and self-contained.
+    /// Encodes all accumulated state in a versioned, self-contained format.
     fn checkpoint(&self) -> Vec<u8>;
-    /// Replaces all state, derived state included, by that of a checkpoint.
+    /// Replaces all state, including derived state, with the contents of a checkpoint.
     ///
     /// # Errors
-    /// If the machine cannot read the checkpoint; the group does not open, or fails.
+    /// If the checkpoint cannot be decoded. The group then fails, or does not open.
     fn restore(&mut self, bytes: &[u8]) -> Result<(), MachineError>;
-    /// None: ordinary snapshots at the applied position. Some: the log is kept above the anchor, and the log
-    /// below it is purged; a position with index 0 says that nothing was trimmed yet. Always the same of the
-    /// two.
+    /// Returns the position up to which the log may be purged, or `None` to use ordinary snapshots at the applied
+    /// position. Index 0 means that nothing has been trimmed yet. A state machine must always return `Some` or always
+    /// `None`.
     fn anchor(&self) -> Option<Anchor>;
-    /// After restore at start: rebuild what is derived from the retained log up to and including `upto`.
-    /// Blocking reads are fine.
+    /// Rebuilds derived state from the retained log, up to and including `upto`. Called at startup after `restore`. May
+    /// block.
     ///
     /// # Errors
-    /// If the log cannot be read, or holds an entry that the machine cannot use; the group does not open.
+    /// If the log cannot be read or contains an unusable entry. The group then does not open.
     fn recover(&mut self, log: &Log, upto: Position) -> Result<(), RecoveryError>;
 }
 
-/// A reply on its way from the machine to the proposer that knows its type.
+/// A type-erased reply, which the proposer downcasts.
 pub(crate) type AnyReply = Box<dyn Any + Send + Sync>;
 
-/// One entry of a run handed to the machine.
+/// One entry in a batch (a *run*) to apply.
 pub(crate) struct Step {
     pub(crate) frame: Frame,
     pub(crate) mode: ApplyMode,
@@ -82,19 +83,19 @@ pub(crate) struct Step {
     pub(crate) reply: Option<AnyReply>,
 }
 
-/// An entry of a run that the machine could not apply.
-pub(crate) struct RefusedEntry {
-    /// Its place in the run; the steps before it are applied.
+/// An entry that the state machine failed to apply.
+pub(crate) struct FailedEntry {
+    /// Its index in the run. All earlier steps were applied.
     pub(crate) step: usize,
     pub(crate) error: MachineError,
 }
 
-/// A [`StateMachine`] whose type is forgotten.
+/// A type-erased [`StateMachine`].
 pub(crate) trait Machine: Send + Sync + 'static {
-    /// Applies a run under one write lock, up to the first refused entry. Then calls `settle` with the applied steps
-    /// and publishes the position of the last one, outside the lock.
-    fn apply_run(&self, run: &mut [Step], settle: &mut dyn FnMut(&mut [Step])) -> Result<(), RefusedEntry>;
-    /// State and anchor of the same moment.
+    /// Applies a run under one write lock, stopping at the first failure, then calls `settle` with the applied steps.
+    /// If all succeeded, publishes the last position. Both happen after the write lock is downgraded.
+    fn apply_run(&self, run: &mut [Step], settle: &mut dyn FnMut(&mut [Step])) -> Result<(), FailedEntry>;
+    /// Returns a consistent pair of encoded state and anchor.
     fn capture(&self) -> (Vec<u8>, Option<Anchor>);
     fn restore(&self, bytes: &[u8]) -> Result<(), MachineError>;
     fn recover(&self, log: &Log, upto: Position) -> Result<(), RecoveryError>;
@@ -102,16 +103,16 @@ pub(crate) trait Machine: Send + Sync + 'static {
 }
 
 impl<S: StateMachine> Machine for RwLock<S> {
-    fn apply_run(&self, run: &mut [Step], settle: &mut dyn FnMut(&mut [Step])) -> Result<(), RefusedEntry> {
+    fn apply_run(&self, run: &mut [Step], settle: &mut dyn FnMut(&mut [Step])) -> Result<(), FailedEntry> {
         let mut machine = self.write();
         let refused = run.iter_mut().enumerate().find_map(|(at, step)| {
             let error = step.apply_to(&mut *machine).err()?;
-            Some(RefusedEntry { step: at, error })
+            Some(FailedEntry { step: at, error })
         });
         let applied = refused.as_ref().map_or(run.len(), |refused| refused.step);
         let machine = RwLockWriteGuard::downgrade(machine);
         settle(&mut run[..applied]);
-        // A refused entry may have changed half of the state: nothing of it is published or saved.
+        // A failed entry may have been partially applied, so the state must not be published or saved.
         if let Some(refused) = refused {
             return Err(refused);
         }

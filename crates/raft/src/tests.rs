@@ -1,4 +1,4 @@
-//! Groups of real replicas in one process, over the log's in-memory file system or a temporary directory.
+//! Tests that run real replicas in one process, on an in-memory file system or in a temporary directory.
 
 mod anchored;
 mod cluster;

@@ -1,9 +1,9 @@
-//! The heartbeats of one replica, and openraft's clock, which stands still wherever nothing can be due.
+//! Triggers a replica's heartbeats and pauses openraft's timer tick while no timer can expire.
 //!
-//! The clock wakes the engine 33 times a second to ask whether a heartbeat or an election is due. On an idle node with
-//! hundreds of groups these questions are most of the work. A follower that has just heard its leader owes neither. A
-//! leader is told here when to send heartbeats: all groups of a node at the same moment, so that those to one peer leave
-//! in one write, and their answers come back in one.
+//! The tick wakes the engine 33 times per second to check whether a heartbeat or election is due. On an idle node with
+//! hundreds of groups, that is most of the CPU load. A follower that has just received a heartbeat needs no tick, and a
+//! leader's heartbeats are triggered from here. All groups on a node send them at the same instant, so that the
+//! requests to each peer, and its responses, are batched into one write.
 
 use std::time::Duration;
 
@@ -17,38 +17,40 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{engine::entry::Types, host::Host, storage::apply::Adapter};
 
-/// Stops and starts the clock.
+/// Pauses and resumes openraft's tick.
 pub(crate) struct EngineClock {
     raft: openraft::Raft<Types, Adapter>,
     host: Host,
-    /// Arrival of the last heartbeat that this replica accepted. Appends do not count: while there are some, the clock's
-    /// work is little beside theirs.
-    heard: watch::Receiver<Option<Instant>>,
+    /// Arrival time of the last accepted heartbeat. Appends are ignored, because the tick costs little in comparison
+    /// with processing them.
+    last_heartbeat: watch::Receiver<Option<Instant>>,
     stop: CancellationToken,
 }
 
-/// The next thing that an engine needs, unless its role changes before.
+/// What the engine needs next, unless its role changes first.
 enum EngineNeed {
-    /// Its clock: an election may be due.
+    /// The tick, because an election may be due.
     Clock,
-    /// Nothing until then.
+    /// Nothing until this time.
     Silence(Instant),
-    /// To send heartbeats then.
+    /// A heartbeat trigger at this time.
     Heartbeats(Instant),
-    /// Nothing: it leads nobody but itself.
+    /// Nothing, because the leader is the only member.
     Nothing,
 }
 
 impl EngineClock {
-    /// Begins to mind the clock of `raft`, until `stop`. The receiver of heartbeats tells when each arrived.
+    /// Spawns the task, which runs until `stop`. The caller must send each heartbeat's arrival time on the returned
+    /// channel.
     pub(crate) fn start(
         raft: &openraft::Raft<Types, Adapter>,
         host: &Host,
         tasks: &TaskTracker,
         stop: &CancellationToken,
     ) -> watch::Sender<Option<Instant>> {
-        let (sender, heard) = watch::channel(None);
-        tasks.spawn(Self { raft: raft.clone(), host: host.clone(), heard, stop: stop.clone() }.run());
+        let (sender, last_heartbeat) = watch::channel(None);
+        tasks
+            .spawn(Self { raft: raft.clone(), host: host.clone(), last_heartbeat, stop: stop.clone() }.run());
         sender
     }
 
@@ -66,29 +68,29 @@ impl EngineClock {
                 biased;
                 () = self.stop.cancelled() => return,
                 changed = server.changed() => if changed.is_err() { return },
-                // A follower has mostly heard later heartbeats by then, which are looked at together.
+                // A follower has usually received more heartbeats by now. Only the latest one is checked.
                 Some(()) = OptionFuture::from(wakes_at.map(sleep_until)) => {
                     if matches!(need, EngineNeed::Heartbeats(_)) {
-                        // The engine may be gone, which the next round sees.
+                        // If the engine has stopped, the next iteration detects it.
                         self.stop.run_until_cancelled(self.raft.trigger().heartbeat()).await;
                     }
                 }
-                changed = self.heard.changed(), if needs_clock => if changed.is_err() { return },
+                changed = self.last_heartbeat.changed(), if needs_clock => if changed.is_err() { return },
             }
         }
     }
 
     fn need(&mut self, server: &RaftServerMetrics<Types>) -> EngineNeed {
-        let heard = *self.heard.borrow_and_update();
+        let last_heartbeat = *self.last_heartbeat.borrow_and_update();
         match server.state {
             ServerState::Leader if server.membership_config.membership().nodes().count() == 1 => {
                 EngineNeed::Nothing
             }
             ServerState::Leader => EngineNeed::Heartbeats(self.host.next_heartbeat()),
             ServerState::Follower | ServerState::Learner => {
-                // No follower campaigns sooner.
+                // A follower never starts an election sooner than this.
                 let silence = Duration::from_millis(self.host.timing().election_min_ms);
-                let silent_at = heard.map(|heard| heard + silence);
+                let silent_at = last_heartbeat.map(|arrived| arrived + silence);
                 silent_at
                     .filter(|silent_at| Instant::now() < *silent_at)
                     .map_or(EngineNeed::Clock, EngineNeed::Silence)

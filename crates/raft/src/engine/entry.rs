@@ -1,5 +1,5 @@
-//! The types that openraft is configured with: entries that share their payload with the log, replica ids,
-//! votes, and the channel that a proposer waits on.
+//! openraft's type parameters: log entries that share their payload with the log, replica ids, votes, and the responder
+//! that completes a proposal.
 
 pub(crate) mod encoding;
 
@@ -20,7 +20,7 @@ use crate::{
     machine::{AnyReply, KIND_BLANK, KIND_MEMBERSHIP, Proposal},
 };
 
-/// Leaders are (term, replica): two candidates of one term do not stall each other.
+/// A leader id is `(term, replica)`, so two candidates in the same term cannot split the vote.
 pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
@@ -61,7 +61,7 @@ pub(crate) struct NodeAddress {
     pub(crate) address: String,
 }
 
-/// A proposal as openraft carries it.
+/// A proposal, wrapped as openraft's application data.
 #[derive(Debug)]
 pub(crate) struct Application(pub(crate) Proposal);
 
@@ -71,7 +71,7 @@ impl fmt::Display for Application {
     }
 }
 
-/// Result of applying an entry: its base offset, and the machine's reply if a proposer waits for it.
+/// The result of applying an entry: its base offset and, if a proposer is waiting, the state machine's reply.
 pub(crate) struct AppliedEntry {
     pub(crate) base_offset: u64,
     pub(crate) reply: Option<AnyReply>,
@@ -83,7 +83,7 @@ impl fmt::Debug for AppliedEntry {
     }
 }
 
-/// Answers one proposal and returns its permit.
+/// Completes one proposal and releases its permit.
 pub(crate) struct ProposalResponder<T> {
     pub(crate) sender: oneshot::Sender<T>,
     pub(crate) _permit: OwnedSemaphorePermit,
@@ -91,7 +91,7 @@ pub(crate) struct ProposalResponder<T> {
 
 impl<T: OptionalSend + 'static> Responder<Types, T> for ProposalResponder<T> {
     fn on_complete(self, result: T) {
-        // A proposer that went away has no use for the answer.
+        // The proposer may have stopped waiting.
         drop(self.sender.send(result));
     }
 }
@@ -101,7 +101,7 @@ pub(crate) enum EntryPayload {
     Blank,
     Membership(Membership),
     Application(Proposal),
-    /// An application whose payload was left on disk: for who looks only at log ids and memberships.
+    /// An application entry whose payload was not read, for callers that need only log ids and memberships.
     Unread,
 }
 
@@ -143,7 +143,8 @@ impl RaftPayload for EntryPayload {
     }
 }
 
-/// One entry. The log gives the base offset: None of a proposal, the leader's claim of an entry that a peer has sent.
+/// A Raft log entry. The log assigns base offsets, so `base_offset` is `None` in a new proposal. In a replicated entry,
+/// it is the offset in the leader's log.
 #[derive(Debug)]
 pub(crate) struct Entry {
     log_id: LogId,
@@ -179,12 +180,12 @@ impl RaftEntry for Entry {
 }
 
 impl Entry {
-    /// The entry as a peer sends it, with the offset that its log gives it.
+    /// Sets the base offset that the entry has in the sender's log.
     pub(crate) fn at_offset(self, base_offset: u64) -> Self {
         Self { base_offset: Some(base_offset), ..self }
     }
 
-    /// How many offsets the entry takes.
+    /// Returns the number of offsets that the entry occupies.
     pub(crate) fn count(&self) -> u32 {
         match &self.payload {
             EntryPayload::Blank | EntryPayload::Membership(_) | EntryPayload::Unread => 0,
@@ -225,7 +226,7 @@ impl Entry {
         Ok(Self { log_id: log_id_of(position), base_offset: Some(base_offset), payload })
     }
 
-    /// The entry as far as its header tells. None of a membership, which is in its payload.
+    /// Builds an entry from a frame header alone. Returns `None` for a membership entry, which needs its payload.
     pub(crate) fn from_header(header: &FrameHeader) -> Option<Self> {
         let payload = match header.kind {
             KIND_BLANK => EntryPayload::Blank,
@@ -235,7 +236,7 @@ impl Entry {
         Some(Self { log_id: log_id_of(header.position), base_offset: Some(header.base_offset), payload })
     }
 
-    /// The frame as a machine sees it. Blank and membership entries come without a payload.
+    /// Converts the entry to a frame for the state machine. Blank and membership entries get an empty payload.
     ///
     /// # Errors
     /// If the entry was read without its payload.
@@ -250,7 +251,7 @@ impl Entry {
                 return Err(MachineError::Invalid { detail: "its payload was not read".to_owned() });
             }
         };
-        let payload_bytes = u32::try_from(payload.len()).expect("the log refuses payloads of 4 GiB");
+        let payload_bytes = u32::try_from(payload.len()).expect("the log rejects payloads of 4 GiB or more");
         let position = position_of(self.log_id);
         let base_offset = self.base_offset.unwrap_or_default();
         let header = FrameHeader { kind, position, base_offset, count, time_ms, payload_bytes };
@@ -267,7 +268,7 @@ pub(crate) fn log_id_of(position: Position) -> LogId {
     LogId { leader_id, index: position.index }
 }
 
-/// The replicas that vote, whatever stage of a change the membership is in.
+/// Returns all voters, including both sides of a joint configuration.
 pub(crate) fn voters(membership: &Membership) -> BTreeSet<u64> {
     membership.voter_ids().collect()
 }

@@ -1,7 +1,7 @@
-//! The runtime under openraft: tokio, with a random number generator that a simulation can seed.
+//! openraft's async runtime: tokio, with a random number generator that a simulation can seed.
 //!
-//! openraft draws election timeouts through a static function, so the seed of a simulation lives in the thread that
-//! runs the simulation. A production thread never has one.
+//! openraft gets its generator for election timeouts from a static function, so the seeded generator is thread-local.
+//! It is never set in production.
 
 use std::{cell::RefCell, convert::Infallible, io, time::Duration};
 
@@ -9,17 +9,17 @@ use openraft::{OptionalSend, async_runtime::AsyncRuntime, impls::TokioRuntime};
 use rand::{Rng, SeedableRng, TryRng, rngs::StdRng};
 
 thread_local! {
-    /// Some in the thread of a simulation.
+    /// Set only on a simulation's thread.
     static SIMULATED: RefCell<Option<StdRng>> = const { RefCell::new(None) };
 }
 
-/// Draws all further election timeouts of groups that run on this thread from `seed`. For the current-thread runtime
-/// of a simulation.
+/// Seeds the election timeouts of all groups that run on this thread. Intended for a simulation's current-thread
+/// runtime.
 pub fn seed_elections(seed: u64) {
     SIMULATED.set(Some(StdRng::seed_from_u64(seed)));
 }
 
-/// The generator of the thread: a simulation's if it was seeded, else the operating system's.
+/// Uses the thread's seeded generator if there is one, and `rand::rng()` otherwise.
 pub(crate) struct ElectionRng;
 
 impl TryRng for ElectionRng {
@@ -117,7 +117,7 @@ impl AsyncRuntime for GroupRuntime {
         self.0.block_on(future)
     }
 
-    /// On tokio's pool; openraft's default starts a thread for each call.
+    /// Uses tokio's blocking pool. openraft's default spawns a thread per call.
     async fn spawn_blocking<F, T>(job: F) -> Result<T, io::Error>
     where
         F: FnOnce() -> T + Send + 'static,
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seeded_thread_repeats_its_election_timeouts() {
+    fn seeded_election_timeouts_are_reproducible() {
         let draw = |seed| {
             seed_elections(seed);
             [(); 4].map(|()| GroupRuntime::thread_rng().random_range(300..600_u64))

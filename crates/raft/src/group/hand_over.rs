@@ -1,4 +1,4 @@
-//! The end of a leadership that its holder chooses: proposals under way are applied first, and none is refused meanwhile.
+//! Graceful leadership transfer. In-flight proposals are applied first, and none is rejected because of the transfer.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -14,28 +14,28 @@ use crate::{
     id::ReplicaId,
 };
 
-/// Time for proposers to see that this replica leads no more, and to hand over what they have begun.
+/// Time for proposers to observe the role change and submit the proposals that they have already started.
 const PROPOSERS_WAIT: Duration = Duration::from_millis(10);
-/// Longest wait for the proposals under way, and then for the successor.
+/// Timeout for draining in-flight proposals, and again for the successor to take over.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A voter that has answered nothing sent within so long is taken for gone.
-const ANSWER_AGE_MAX: Duration = Duration::from_secs(1);
-/// Entries that a successor may lack when the leadership is offered to it.
+/// A voter counts as down if it has not acknowledged any message sent within this time.
+const ACK_AGE_MAX: Duration = Duration::from_secs(1);
+/// Maximum number of entries by which a requested successor may lag.
 const LAG_MAX: u64 = 64;
 
-/// The leadership stays where it is.
+/// The reason why leadership was not transferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeadershipError {
-    #[error("this replica does not lead")]
+    #[error("this replica is not the leader")]
     NotLeader,
-    #[error("the successor does not vote")]
+    #[error("the successor is not a voter")]
     NotVoter,
-    #[error("the successor does not answer")]
+    #[error("the successor is not responding")]
     Silent,
-    #[error("the successor lacks {entries} entries")]
+    #[error("the successor is {entries} entries behind")]
     Behind { entries: u64 },
-    /// The group has paused for it, for 2 s at most.
+    /// The attempt paused the group for up to 2 s.
     #[error("the successor did not take over in time")]
     NotTaken,
 }
@@ -71,7 +71,7 @@ impl Replica {
         let handing_over = &self.calls.leadership.handing_over;
         handing_over.send_replace(true);
         sleep(PROPOSERS_WAIT).await;
-        // All permits are free when nothing is under way, and nothing begins while they are held.
+        // Holding all permits means that no proposal is in flight and none can start.
         let drained = timeout(STEP_TIMEOUT, self.permits.acquire_many(PROPOSAL_PERMITS)).await;
         let mut is_followed = false;
         if matches!(drained, Ok(Ok(_))) && self.raft.trigger().transfer_leader(successor.0).await.is_ok() {
@@ -80,8 +80,8 @@ impl Replica {
             is_followed = matches!(timeout(STEP_TIMEOUT, followed).await, Ok(Ok(_)));
         }
         drop(drained);
-        // A proposer that goes on in the same term begins from the state that is applied: nothing that was begun before may
-        // follow. A proposal that is stuck holds up all later ones anyway.
+        // If the transfer failed, proposers resume in the same term from the applied state, so no earlier proposal may
+        // still be pending. Wait for all of them. A stuck proposal would block later ones anyway.
         let (handing_over, permits) = (handing_over.clone(), self.permits.clone());
         self.tasks.spawn(async move {
             drop(permits.acquire_many(PROPOSAL_PERMITS).await);
@@ -90,14 +90,14 @@ impl Replica {
         is_followed
     }
 
-    /// The other voters that answer this leader, each with the last entry that it has.
+    /// Returns the other voters that are responding to this leader, each with its match index.
     fn successors(&self) -> Vec<(ReplicaId, u64)> {
         let Role::Leader { .. } = *self.role.borrow() else { return Vec::new() };
         let (metrics, now) = (self.raft.metrics(), InstantOf::<Types>::now());
         let metrics = metrics.borrow_watched();
         let answers = |replica: u64| {
             let answered = metrics.heartbeat.as_ref().and_then(|answered| *answered.get(&replica)?);
-            answered.is_some_and(|sent| now < sent.into_inner() + ANSWER_AGE_MAX)
+            answered.is_some_and(|sent| now < sent.into_inner() + ACK_AGE_MAX)
         };
         let has = |replica: u64| {
             let matched = metrics.replication.as_ref().and_then(|matched| *matched.get(&replica)?);
@@ -109,7 +109,7 @@ impl Replica {
     }
 }
 
-/// The replica with the newest of the given last entries; one of `avoided` only if there is no other.
+/// Picks the replica with the highest match index, preferring those that are not in `avoided`.
 fn best(successors: &[(ReplicaId, u64)], avoided: &BTreeSet<ReplicaId>) -> Option<ReplicaId> {
     let rank = |(replica, matched): &&(ReplicaId, u64)| (!avoided.contains(replica), *matched);
     successors.iter().max_by_key(rank).map(|(replica, _)| *replica)
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_that_is_avoided_succeeds_only_if_there_is_no_other() {
+    fn avoided_replica_is_chosen_only_as_a_last_resort() {
         let successors = [(ReplicaId(1), 7), (ReplicaId(2), 9), (ReplicaId(3), 8)];
         for (count, avoided, expected) in [
             (3, vec![], Some(2)),

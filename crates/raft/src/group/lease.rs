@@ -1,4 +1,4 @@
-//! The time until which a leader may act without asking anybody.
+//! The leader lease: how long a leader may act without contacting a quorum.
 
 use std::{
     sync::{
@@ -17,27 +17,28 @@ use openraft::{
 
 use crate::{engine::entry::Types, storage::apply::Adapter};
 
-/// Share of the lease that voters grant after which a leader stops acting: the rest is for clocks that run apart and
-/// for an action that was just begun.
+/// The percentage of the granted lease that a leader uses. The rest is a margin for clock drift and for actions that
+/// have just started.
 const SAFE_PERCENT: u32 = 80;
 
-/// The right of a leader to act, as it stands at each moment. Cheap to clone and to ask.
+/// A live view of the leader lease. Cheap to clone and to check.
 ///
-/// A voter that answers a leader's message elects nobody else for `election_max_ms` from then on. So a leader may act
-/// for 80 % of that after it *sent* the last message that a quorum answered. A sole voter needs nobody's answer.
+/// After acknowledging a leader's message, a voter does not vote for another candidate for `election_max_ms`. The
+/// leader may therefore act for 80% of that time, measured from when it *sent* the latest message that a quorum
+/// acknowledged. A sole voter's lease never expires.
 #[derive(Clone)]
 pub struct LeaderLease {
     metrics: WatchReceiverOf<Types, RaftDataMetrics<Types>>,
     is_sole_voter: Arc<AtomicBool>,
-    refusals: LeaseRefusals,
+    refusals: LeaseRejections,
     duration: Duration,
 }
 
-/// Counts proposals that were refused because of the lease alone.
+/// Counts proposals that were rejected only because the lease had expired.
 #[derive(Clone, Default)]
-pub(crate) struct LeaseRefusals(Arc<AtomicU64>);
+pub(crate) struct LeaseRejections(Arc<AtomicU64>);
 
-impl LeaseRefusals {
+impl LeaseRejections {
     pub(crate) fn count(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
@@ -46,23 +47,23 @@ impl LeaseRefusals {
 /// The end of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaseEnd {
-    /// No quorum has answered this replica as a leader.
+    /// No quorum has acknowledged this replica as leader.
     Never,
     At(InstantOf<Types>),
-    /// The replica leads as its group's only voter.
+    /// The leader is the group's only voter.
     Unlimited,
 }
 
 impl LeaderLease {
-    /// `granted` is the time that voters grant.
+    /// Creates the lease. `granted` is how long voters withhold their votes after an acknowledgement.
     pub(crate) fn new(raft: &openraft::Raft<Types, Adapter>, granted: Duration) -> Self {
         let percent = if planted(Bug::LeaseIgnored) { 20 * SAFE_PERCENT } else { SAFE_PERCENT };
         let duration = granted * percent / 100;
-        let (is_sole_voter, refusals) = (Arc::default(), LeaseRefusals::default());
+        let (is_sole_voter, refusals) = (Arc::default(), LeaseRejections::default());
         Self { metrics: raft.data_metrics(), is_sole_voter, refusals, duration }
     }
 
-    /// True if this replica leads and may act now. To be asked right before each action.
+    /// Returns true if this replica is the leader and may act now. Check this immediately before each action.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         match self.end() {
@@ -72,23 +73,23 @@ impl LeaderLease {
         }
     }
 
-    /// Waits until the lease is valid. Of a replica that no longer leads, for ever.
+    /// Waits until the lease is valid. Never completes unless this replica is or becomes the leader.
     pub async fn valid(&mut self) {
         while !self.is_valid() {
             if self.metrics.changed().await.is_err() {
-                // The engine is gone.
+                // The engine has stopped.
                 return std::future::pending().await;
             }
         }
     }
 
-    /// Number of proposals that this replica refused because it heard no quorum, though nobody else was known to lead.
+    /// Returns the number of proposals rejected because the lease had expired while no other leader was known.
     #[must_use]
     pub fn refusals(&self) -> u64 {
         self.refusals.0.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn counter(&self) -> &LeaseRefusals {
+    pub(crate) fn counter(&self) -> &LeaseRejections {
         &self.refusals
     }
 
@@ -97,7 +98,7 @@ impl LeaderLease {
     }
 
     pub(crate) fn end(&self) -> LeaseEnd {
-        // First, so that a group of one never looks at the engine's metrics.
+        // Check this first, so that a single-replica group never reads the engine's metrics.
         if self.is_sole_voter.load(Ordering::Acquire) {
             return LeaseEnd::Unlimited;
         }

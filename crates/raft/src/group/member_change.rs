@@ -1,9 +1,9 @@
-//! Changes of a group's members, one safe step at a time.
+//! Changes a group's membership in safe steps.
 //!
 //! ```text
 //! missing ── added ──► learner ── has the log, and may vote ──► voter, and who is not wanted leaves
 //! ```
-//! Each step is decided from what is committed, so any later leader goes on where an earlier one has ended.
+//! Each step is derived from the replicated membership, so a new leader resumes where the previous one stopped.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,10 +21,10 @@ use crate::{
     id::{Identity, ReplicaId},
 };
 
-/// Entries that a learner may lack when it becomes a voter: it has them within a moment.
+/// Maximum number of entries by which a learner may lag when it is promoted.
 const LAG_MAX: u64 = 64;
 
-/// Longest wait for the commit of one step.
+/// How long to wait for one step to commit.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A replica and the node that hosts it.
@@ -41,20 +41,20 @@ impl Member {
     }
 }
 
-/// The members of a group, as one of them knows them.
+/// One replica's view of the group's membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupMembership {
     pub voters: BTreeSet<ReplicaId>,
-    /// Those that receive the log and do not vote, and while voters change those that only the old or the new ones count.
+    /// Non-voting members. During a joint configuration, this includes those that vote in only one of its halves.
     pub learners: BTreeSet<ReplicaId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum MemberStep {
-    /// Index among the wanted members.
+    /// Adds the wanted member at this index.
     AddLearner(usize),
     SetVoters,
-    /// These learners are wanted no more.
+    /// Removes learners that are no longer wanted.
     Forget(BTreeSet<u64>),
     /// A learner has not caught up, or must not vote yet.
     Wait,
@@ -91,16 +91,16 @@ impl Replica {
         if !self.calls.leadership.is_valid() {
             return false;
         }
-        // A leader that has lost its majority since would wait for ever.
+        // Without a timeout, a leader that has just lost its quorum would wait indefinitely.
         let taken = timeout(STEP_TIMEOUT, self.take(step, wanted)).await;
         if let Ok(Err(error @ MembershipError::Refused { .. })) = taken {
             let Identity { group, replica } = self.identity;
-            tracing::debug!(%group, %replica, %error, "the members do not change yet; trying again");
+            tracing::debug!(%group, %replica, %error, "membership change was rejected; will retry");
         }
         false
     }
 
-    /// Returns when the step is committed.
+    /// Performs the step and waits until it is committed.
     async fn take(&self, step: MemberStep, wanted: &[Member]) -> Result<(), MembershipError> {
         let change = match step {
             MemberStep::Done | MemberStep::Wait => return Ok(()),
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_votes_when_it_has_the_log_and_may() {
+    fn learner_is_promoted_when_caught_up_and_allowed() {
         use MemberStep::{AddLearner, Done, Forget, SetVoters, Wait};
         let wanted = [1, 3, 9].map(|node| Member { replica: ReplicaId(node), node, address: String::new() });
         type Case<'a> = (&'a [&'a [u64]], &'a [u64], bool, bool, MemberStep);
@@ -166,7 +166,7 @@ mod tests {
             (&[&[1, 2, 3]], &[9], true, false, Wait),
             (&[&[1, 2, 3]], &[9], false, true, Wait),
             (&[&[1, 2, 3]], &[9], true, true, SetVoters),
-            // A leader has died between the two halves of a change.
+            // The leader crashed during the joint configuration.
             (&[&[1, 2, 3], &[1, 3, 9]], &[], true, false, SetVoters),
             // A new member was replaced before it ever voted.
             (&[&[1, 3, 9]], &[8], true, false, Forget(BTreeSet::from([8]))),

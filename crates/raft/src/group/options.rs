@@ -3,6 +3,6 @@
 #[derive(Clone, Copy, Debug)]
 pub struct GroupOptions {
     pub checkpoint_interval_ms: u64,
-    /// Entries between two snapshots. Only for machines without an anchor.
+    /// Number of entries between snapshots. Applies only to state machines without an anchor.
     pub snapshot_entries: u64,
 }

@@ -1,4 +1,4 @@
-//! One proposal from its submission to its reply.
+//! Tracks a proposal from submission to reply.
 
 use std::{any::Any, marker::PhantomData};
 
@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use crate::{
     engine::entry::{Types, position_of},
     error::ProposeError,
-    group::lease::LeaseRefusals,
+    group::lease::LeaseRejections,
     id::ReplicaId,
 };
 
@@ -20,7 +20,7 @@ use crate::{
 pub struct PendingProposal<R> {
     pub(crate) result: oneshot::Receiver<ClientWriteResult<Types>>,
     pub(crate) replica: ReplicaId,
-    pub(crate) refusals: LeaseRefusals,
+    pub(crate) refusals: LeaseRejections,
     pub(crate) reply: PhantomData<fn() -> R>,
 }
 
@@ -33,18 +33,20 @@ pub struct Applied<R> {
 }
 
 impl<R: Any> PendingProposal<R> {
-    /// # Errors
-    /// See [`ProposeError`]; only [`ProposeError::Unknown`] leaves open whether the proposal is committed.
+    /// Waits until the proposal is committed and applied on this replica.
+    ///
+    /// After [`ProposeError::Unknown`], the proposal may or may not be committed. After any other error, it is not.
     pub async fn applied(self) -> Result<Applied<R>, ProposeError> {
         let response = match self.result.await {
-            // The engine dropped the responder: it stopped with the proposal somewhere in its queues.
+            // The engine stopped and dropped the responder, so the proposal may have reached the log.
             Err(_) => return Err(ProposeError::Unknown),
             Ok(Err(refusal)) => return Err(write_error(&refusal, self.replica, &self.refusals)),
             Ok(Ok(response)) => response,
         };
         let reply = response.data.reply.expect("an applied proposal has a reply");
-        let reply =
-            *(reply as Box<dyn Any>).downcast::<R>().expect("the machine of this group made the reply");
+        let reply = *(reply as Box<dyn Any>)
+            .downcast::<R>()
+            .expect("the reply comes from this group's state machine");
         let base_offset = response.data.base_offset;
         Ok(Applied { position: position_of(response.log_id), base_offset, reply })
     }
@@ -53,7 +55,7 @@ impl<R: Any> PendingProposal<R> {
 pub(crate) fn write_error(
     refusal: &ClientWriteError<Types>,
     replica: ReplicaId,
-    refusals: &LeaseRefusals,
+    refusals: &LeaseRejections,
 ) -> ProposeError {
     match refusal {
         ClientWriteError::ForwardToLeader(ForwardToLeader { leader_id, reason, .. }) => {
@@ -66,7 +68,8 @@ pub(crate) fn write_error(
                 (leader, _) => ProposeError::NotLeader { leader: leader.map(ReplicaId) },
             }
         }
-        // The entry was in the log when another leader's entries replaced it, or a snapshot did, which may contain it.
+        // The entry was appended and then replaced, either by another leader's entries or by a snapshot that may
+        // include it.
         ClientWriteError::LogEntryDiscarded(_) => ProposeError::Unknown,
         ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_) => {
             ProposeError::TermEnded

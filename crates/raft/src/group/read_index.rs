@@ -1,7 +1,7 @@
-//! Linearizable reads of any replica, by ReadIndex (Ongaro, "Consensus: Bridging Theory and Practice", section 6.4).
+//! Linearizable reads on any replica, using ReadIndex (Ongaro, "Consensus: Bridging Theory and Practice", section 6.4).
 //!
-//! Whatever was acknowledged before is applied at the leader. So a replica that has applied as much as the leader had when
-//! it was asked shows all of it.
+//! Every acknowledged write has been applied on the leader. A follower therefore requests the leader's applied index
+//! and waits until it has applied that index itself.
 
 use std::{
     sync::{
@@ -24,23 +24,25 @@ use crate::{
     },
 };
 
-/// Longest wait for the leader's answer, and then for the entries up to there.
+/// Timeout for the leader's response, and again for applying entries up to the read index.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Answers for this replica while it leads.
+/// The state needed to serve reads as the leader.
 #[derive(Clone)]
 pub(crate) struct Leadership {
     pub(crate) role: watch::Receiver<Role>,
     pub(crate) lease: LeaderLease,
     pub(crate) applier: Arc<Applier>,
-    /// True while this replica gives its leadership away: it takes no proposals.
+    /// True during a leadership transfer, when no new proposals may start.
     pub(crate) handing_over: Arc<watch::Sender<bool>>,
 }
 
 impl Leadership {
-    /// The last entry that this replica has applied and published; none if another may lead. Waits for the run under way.
+    /// Returns the last applied and published index, or `None` without a valid lease. Blocks while a batch is being
+    /// applied.
     pub(crate) fn read_index(&self) -> Option<u64> {
-        // The lease first: an index from before this replica's leadership may lack what its predecessor acknowledged.
+        // Check the lease first. An index read before this replica became leader could miss writes that its predecessor
+        // acknowledged.
         self.is_valid().then(|| self.applier.progress.lock().applied)?.map(|applied| applied.index)
     }
 
@@ -49,16 +51,16 @@ impl Leadership {
     }
 }
 
-/// The rounds of questions to the leader. Reads that wait for the same round share its answer.
+/// Batches ReadIndex requests. Reads that wait for the same round share one request to the leader.
 #[derive(Default)]
 pub(crate) struct ReadIndexRounds {
     begun: AtomicU64,
-    /// Number of the last round that was answered, and whose entries are applied.
+    /// The last round that received a read index and applied entries up to it.
     answered: Mutex<u64>,
 }
 
 impl ReadIndexRounds {
-    /// Returns after a round that began after this call did.
+    /// Waits for the completion of a round that started after this call.
     pub(crate) async fn pass(
         &self,
         raft: &openraft::Raft<Types, Adapter>,

@@ -1,5 +1,5 @@
-//! One open replica behind its [`Group`](crate::Group) handles: its engine, its tasks, its permits, without the type
-//! of its machine.
+//! The replica behind a group's [`Group`](crate::Group) handles: its engine, tasks and proposal permits. It is not
+//! generic over the state machine.
 
 use std::{collections::BTreeSet, marker::PhantomData, sync::Arc, time::Duration};
 
@@ -46,7 +46,7 @@ use crate::{
     },
     transport::{
         inbox::{Endpoint, EndpointParts, ForwardedQueue, Registration},
-        network::{AppendPace, Network},
+        network::{AppendThrottle, Network},
         peer_calls::PeerCalls,
     },
 };
@@ -66,7 +66,8 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// Boxed, so that openraft is compiled here and once: the body of an async function is compiled where it is polled.
+    /// Opens the replica. The future is boxed so that openraft is compiled only in this crate. The body of an `async
+    /// fn` would be compiled in every crate that polls it.
     pub(crate) fn open(
         host: &Host,
         identity: Identity,
@@ -88,12 +89,12 @@ impl Replica {
         let refused = |reason: String| OpenError::Group { group, reason };
         let config = engine_config(group, host.timing()).map_err(|e| refused(e.to_string()))?;
         let bounds = log.bounds();
-        // Read before the engine starts, which may save a vote of its own.
+        // Read this before starting the engine, which may save a new vote.
         let has_voted = log.vote().is_some();
         let environment = host.environment().clone();
 
         let applier = recover(host, group, &log, machine).await?;
-        let pace = AppendPace { throttle: host.throttle(), engine: Arc::default() };
+        let pace = AppendThrottle { throttle: host.throttle(), engine: Arc::default() };
         let network = Network { peers: host.peers().clone(), identity, pace: pace.clone() };
         let failure = applier.failure.clone();
         let storage = LogStorage::new(&applier, environment.clone());
@@ -101,7 +102,7 @@ impl Replica {
             Some(failure) => OpenError::unusable(group, failure.clone(), &bounds),
             None => refused(reason),
         };
-        // Before the engine: its election writes to the log, which must be readable to its end by then.
+        // Replay before starting the engine. Its election writes to the log, which must first be known to be readable.
         let replay = Replay { replica, applier: &applier, storage: &storage, environment: &environment };
         replay.run().await.map_err(|e| failed(e.to_string()))?;
         let raft = openraft::Raft::new(replica.0, config, network, storage, Adapter(applier.clone())).await;
@@ -113,7 +114,7 @@ impl Replica {
         let role = watch::Sender::new(Role::Unknown);
         let lease_duration = Duration::from_millis(host.timing().election_max_ms);
         let lease = LeaderLease::new(&raft, lease_duration);
-        let silent_until = has_voted.then(|| time::Instant::now() + lease_duration);
+        let no_votes_until = has_voted.then(|| time::Instant::now() + lease_duration);
         let leadership = Leadership {
             role: role.subscribe(),
             lease: lease.clone(),
@@ -124,8 +125,8 @@ impl Replica {
         let forwarded = ForwardedQueue::default();
         let parts = EndpointParts {
             raft: raft.clone(),
-            silent_until,
-            heard: EngineClock::start(&raft, host, &tasks, &stop),
+            no_votes_until,
+            last_heartbeat: EngineClock::start(&raft, host, &tasks, &stop),
             leadership: leadership.clone(),
             forwarded: forwarded.clone(),
             transfers: host.inbox().transfers().clone(),
@@ -150,7 +151,7 @@ impl Replica {
             lease: lease.clone(),
             calls,
             permits: Arc::new(Semaphore::new(PROPOSAL_PERMITS as usize)),
-            // Registered when the engine runs: a request that arrives must find a log and a machine that are recovered.
+            // Register only now, so that incoming requests find a recovered log and state machine.
             registration: host.inbox().register(group, endpoint),
             tasks: tasks.clone(),
             stop: stop.clone(),
@@ -162,15 +163,15 @@ impl Replica {
         let role =
             RoleTask { raft, identity, applied_leader, lease, role, handing_over, leader_changes, stop };
         tasks.spawn(role.run());
-        match open.begin_elections(silent_until).await {
-            // A sole voter may have failed of an entry by now: its group is open and failed, as at any later moment.
+        match open.begin_elections(no_votes_until).await {
+            // A sole voter may already have failed to apply an entry. It still opens, in the failed state.
             Err(_) if failure.get().is_some() => (),
             begun => begun.map_err(|e| failed(e.to_string()))?,
         }
         Ok(open)
     }
 
-    /// Waits for permits, then hands the proposal over.
+    /// Waits for permits, then submits the proposal.
     pub(crate) async fn propose<R>(
         &self,
         term: u64,
@@ -185,7 +186,7 @@ impl Replica {
                 self.lease.counter().count();
                 return Err(ProposeError::NotLeader { leader: None });
             }
-            // Begun before the role changed: it is applied before the next one leads.
+            // The proposal was started before the transfer, and is applied before the successor takes over.
             Role::Unknown if *self.calls.leadership.handing_over.borrow() => (),
             Role::Unknown => return Err(ProposeError::NotLeader { leader: None }),
             Role::Failed => return Err(ProposeError::Stopped),
@@ -199,7 +200,7 @@ impl Replica {
         acquired.map_err(|_| ProposeError::Stopped)
     }
 
-    /// The role that the proposer saw may be stale, so openraft compares the term again where it appends.
+    /// Submits the proposal. The caller's view of the role may be stale, so openraft checks the term again on append.
     pub(crate) async fn submit<R>(
         &self,
         term: u64,
@@ -215,33 +216,33 @@ impl Replica {
         Ok(PendingProposal { result, replica, refusals: self.lease.counter().clone(), reply: PhantomData })
     }
 
-    /// A sole voter campaigns at once: it has nobody to wait for. Any other replica first keeps the silence that its
-    /// restart may owe to a leader.
-    async fn begin_elections(&self, silent_until: Option<time::Instant>) -> Result<(), ProposeError> {
+    /// Enables elections. A sole voter campaigns immediately. Any other replica first waits until a lease that it may
+    /// have granted before its restart has expired.
+    async fn begin_elections(&self, no_votes_until: Option<time::Instant>) -> Result<(), ProposeError> {
         let effective =
             self.raft.with_raft_state(|state| voters(state.membership_state.effective().membership()));
         let voters = effective.await.map_err(|_| ProposeError::Stopped)?;
         if voters == BTreeSet::from([self.identity.replica.0]) {
             return self.campaign().await;
         }
-        let Some(silent_until) = silent_until else {
+        let Some(no_votes_until) = no_votes_until else {
             self.raft.runtime_config().elect(true);
             return Ok(());
         };
-        // A candidate votes for itself, so a campaign breaks the lease as much as a vote for another does.
+        // A candidate votes for itself, which would violate the lease just like a vote for another replica.
         let (raft, stop) = (self.raft.clone(), self.stop.clone());
         self.tasks.spawn(async move {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => (),
-                () = time::sleep_until(silent_until) => raft.runtime_config().elect(true),
+                () = time::sleep_until(no_votes_until) => raft.runtime_config().elect(true),
             }
         });
         Ok(())
     }
 
-    /// Campaigns once. openraft's clock would campaign for a sole voter, too, and the later of two campaigns makes the
-    /// answers to the earlier one void; so the clock starts when this one has begun.
+    /// Starts one election. Automatic elections are enabled only afterwards, because a second election would invalidate
+    /// the votes for the first.
     async fn campaign(&self) -> Result<(), ProposeError> {
         self.raft.trigger().elect(false).await.map_err(|_| ProposeError::Stopped)?;
         self.raft.with_raft_state(|_| ()).await.map_err(|_| ProposeError::Stopped)?;
@@ -267,30 +268,29 @@ impl Replica {
 
     pub(crate) async fn shutdown(&self) {
         let Identity { group, replica } = self.identity;
-        // First: a vote or an append that is taken now would be answered by an engine that is stopping.
+        // Unregister first, so that no vote or append request reaches an engine that is stopping.
         self.registration.remove();
         self.permits.close();
-        // Handles of the group may stay around for longer, and would keep the connection open.
+        // Handles may outlive the shutdown, and would otherwise keep the connection open.
         *self.calls.last_peer.lock() = None;
         self.stop.cancel();
         if let Err(error) = self.raft.shutdown().await {
-            tracing::error!(%group, %replica, %error, "failed to stop the group's engine; its task is abandoned");
+            tracing::error!(%group, %replica, %error, "failed to stop the Raft engine; abandoning its task");
         }
         self.tasks.close();
         self.tasks.wait().await;
-        // A failed store has been reported by its own callback.
-        // After the engine and its tasks have ended: nothing is applied behind this checkpoint, so the next start has the
-        // least to replay.
+        // The engine and its tasks have stopped, so nothing is applied after this checkpoint and the next startup has
+        // the least to replay. A store failure has already been reported by the store's own callback.
         if let Err(error) = checkpoint_task::save(&self.applier).await {
             tracing::warn!(
                 %group, %replica, %error,
-                "failed to save a checkpoint at shutdown; the next start replays more of the log"
+                "failed to save a checkpoint at shutdown; the next startup will replay more of the log"
             );
         }
     }
 }
 
-/// Brings the machine to the place that checkpoint and log allow.
+/// Restores the state machine from the checkpoint and the log.
 async fn recover(
     host: &Host,
     group: GroupId,

@@ -1,4 +1,4 @@
-//! The role of a replica, as the rest of the node watches it.
+//! A replica's Raft role, as published to the rest of the node.
 
 use std::{
     collections::BTreeSet,
@@ -31,26 +31,27 @@ use crate::{
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// No leader known, or this replica is starting or was shut down.
+    /// No leader is known, or this replica is starting, transferring leadership or shut down.
     Unknown,
     Follower {
         leader: ReplicaId,
     },
-    /// Leads in `term`, and the blank entry of that term is applied: it may act while its [`LeaderLease`] is valid.
+    /// This replica is the leader in `term` and has applied that term's blank entry, and therefore all earlier entries.
+    /// It may act while its [`LeaderLease`] is valid.
     Leader {
         term: u64,
     },
-    /// Was elected in `term` and has not heard from a quorum for so long that another may lead. It takes no proposals
-    /// and must not act. It is the leader of the same term again when a quorum answers.
+    /// This replica was elected in `term`, but its lease has expired, so another leader may exist. It rejects proposals
+    /// and must not act. It returns to `Leader` in the same term if a quorum responds.
     LeaseExpired {
         term: u64,
     },
-    /// Stopped for good; see the process's log.
+    /// The replica has stopped permanently. The cause is logged.
     Failed,
 }
 
 impl Role {
-    /// The term in which this replica was elected and not replaced as far as it knows, whether it may act or not.
+    /// Returns the term if this replica was elected and has not observed a successor, even if its lease has expired.
     #[must_use]
     pub fn elected_term(self) -> Option<u64> {
         match self {
@@ -60,7 +61,7 @@ impl Role {
     }
 }
 
-/// Derives the role from openraft's state, from what was applied, and from the lease.
+/// Derives the role from openraft's state, the applied entries and the lease.
 pub(crate) struct RoleTask {
     pub(crate) raft: openraft::Raft<Types, Adapter>,
     pub(crate) identity: Identity,
@@ -68,7 +69,7 @@ pub(crate) struct RoleTask {
     pub(crate) lease: LeaderLease,
     pub(crate) role: watch::Sender<Role>,
     pub(crate) handing_over: watch::Receiver<bool>,
-    /// Counts for all groups of the host.
+    /// Shared by all groups on the host.
     pub(crate) leader_changes: Arc<AtomicU64>,
     pub(crate) stop: CancellationToken,
 }
@@ -100,7 +101,8 @@ impl RoleTask {
                 changed = server.changed() => if changed.is_err() { return self.finish() },
                 Ok(()) = self.handing_over.changed() => {}
                 changed = self.applied_leader.changed() => if changed.is_err() { return self.finish() },
-                // Mostly renewed by then, which is looked at once per lease and not once per answer.
+                // The lease has usually been renewed by now. Checking at expiry avoids waking for every
+                // acknowledgement.
                 () = passes(expires_at) => {}
                 () = self.lease.valid(), if expired => {}
             }
@@ -137,17 +139,17 @@ impl RoleTask {
         match (former, role) {
             (Role::Leader { .. }, Role::LeaseExpired { term }) => tracing::warn!(
                 %group, %replica, term,
-                "no quorum answers this leader; it takes no proposals and pauses until one does"
+                "leader lease expired; rejecting proposals until a quorum responds"
             ),
             (Role::LeaseExpired { .. }, Role::Leader { term }) => tracing::info!(
                 %group, %replica, term, refused = self.lease.refusals(),
-                "a quorum answers this leader again; it goes on"
+                "leader lease renewed; accepting proposals again"
             ),
             _ => (),
         }
     }
 
-    /// The engine is gone without having been asked to go.
+    /// Publishes the final role after the engine has stopped.
     fn finish(&self) {
         let state = self.raft.metrics().borrow_watched().running_state.clone();
         match state {
@@ -157,7 +159,7 @@ impl RoleTask {
                 let Identity { group, replica } = self.identity;
                 tracing::error!(
                     %group, %replica, reason,
-                    "group failed; this replica neither votes nor applies until the node is restarted"
+                    "group failed; this replica will not vote or apply entries until the node is restarted"
                 );
                 self.publish(Role::Failed);
             }
@@ -165,12 +167,12 @@ impl RoleTask {
     }
 }
 
-/// The term, if it has a leader.
+/// Returns the current term if it has a leader.
 fn leader_term(metrics: &RaftServerMetrics<Types>) -> Option<u64> {
     metrics.vote.committed.then_some(metrics.vote.leader_id.term)
 }
 
-/// Ends at `time`; never, if there is none.
+/// Sleeps until `time`, or indefinitely if it is `None`.
 async fn passes(time: Option<InstantOf<Types>>) {
     match time {
         Some(time) => GroupRuntime::sleep_until(time).await,

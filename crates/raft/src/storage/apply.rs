@@ -1,8 +1,7 @@
-//! openraft's state machine over ours: applies runs, answers proposers, builds and installs anchored
-//! snapshots.
+//! Adapts our state machine to openraft: applies entries, replies to proposers, and builds and installs snapshots.
 //!
-//! It owns the place in the log that the machine has reached; machine and place change together, under
-//! `progress`.
+//! This module tracks the applied position. The state machine and that position always change together, under the
+//! `progress` lock.
 
 use std::{io, sync::Arc};
 
@@ -23,29 +22,29 @@ use crate::{
         AppliedEntry, LeaderId, LogId, Snapshot, SnapshotMeta, StoredMembership, Types, position_of,
     },
     failure::{FailureLatch, GroupFailure, MachineError},
-    machine::{Anchor, ApplyMode, Machine, RefusedEntry, Step},
+    machine::{Anchor, ApplyMode, FailedEntry, Machine, Step},
     storage::{
         checkpoint::{Checkpoint, Checkpoints, effective_at},
         members::MembersRecord,
     },
 };
 
-/// The machine's write lock is taken once for at most this many entries: readers wait that long.
+/// Maximum number of entries applied under one write lock, which bounds how long readers wait.
 pub(crate) const RUN_ENTRIES_MAX: usize = 64;
 
-/// The place in the log that the machine has reached.
+/// The log position that the state machine has reached.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Progress {
     pub(crate) applied: Option<LogId>,
     pub(crate) next_offset: u64,
-    /// Entries from this index on change all of the machine, those below only what is derived from the log.
+    /// Entries from this index onwards are applied in `Live` mode, and earlier ones in `Replay` mode.
     pub(crate) live_from: u64,
-    /// In log order, from the one in effect at the last checkpoint's base.
+    /// Memberships in log order, starting with the one in effect at the last checkpoint's base.
     pub(crate) memberships: Vec<StoredMembership>,
 }
 
 impl Progress {
-    /// The place that a checkpoint of this replica stands for.
+    /// Returns the progress recorded in a checkpoint.
     pub(crate) fn at(checkpoint: &Checkpoint) -> Self {
         Self {
             applied: Some(checkpoint.applied),
@@ -70,7 +69,7 @@ impl Progress {
     }
 }
 
-/// The place in the log that one entry takes the machine to.
+/// The position reached by applying one entry.
 struct Place {
     log_id: LogId,
     end_offset: u64,
@@ -101,8 +100,8 @@ impl Run {
         Ok(())
     }
 
-    /// Refuses entries that do not follow each other, the first of them `progress`. Everyone who computes an offset
-    /// relies on it.
+    /// Checks that the entries continue from `progress` with increasing indexes and contiguous offsets. All offset
+    /// computations rely on this.
     fn check_follows(&self, progress: &Progress) -> Result<(), GroupFailure> {
         let mut last_index = progress.applied.map(|last| last.index);
         let mut next_offset = progress.next_offset;
@@ -111,7 +110,7 @@ impl Run {
             if last_index >= Some(index) || base_offset != next_offset || !header.has_offsets() {
                 let count = header.count;
                 let detail = format!(
-                    "it takes {count} offsets from {base_offset} on; offset {next_offset} is next, after index {last_index:?}"
+                    "it has {count} offsets starting at {base_offset}, but offset {next_offset} is next after index {last_index:?}"
                 );
                 return Err(GroupFailure::Entry { index, error: MachineError::Invalid { detail } });
             }
@@ -121,8 +120,8 @@ impl Run {
     }
 }
 
-/// The machine of one replica with its place in the log. Shared by openraft's worker, snapshot builders and
-/// the checkpoint task.
+/// A replica's state machine and its applied position. Shared by openraft's worker, snapshot builders and the
+/// checkpoint task.
 pub(crate) struct Applier {
     pub(crate) machine: Arc<dyn Machine>,
     pub(crate) progress: Mutex<Progress>,
@@ -130,18 +129,19 @@ pub(crate) struct Applier {
     pub(crate) log: Log,
     pub(crate) installed: Arc<Mutex<Option<Anchor>>>,
     pub(crate) members: Arc<MembersRecord>,
-    /// The leader whose entry was applied last: when it is this replica in its current term, it may act.
+    /// The leader that created the last applied entry. A new leader may act once this is its own id and term.
     pub(crate) applied_leader: watch::Sender<Option<LeaderId>>,
-    /// A failed machine sets it under `progress`: from then on its state is neither published nor saved.
+    /// A state machine failure is recorded here while `progress` is held. The state is never published or saved
+    /// afterwards.
     pub(crate) failure: FailureLatch,
 }
 
 impl Applier {
-    /// Applies a run up to the first entry that the machine refuses, and answers the proposers of what is applied.
+    /// Applies a run, stopping at the first failure, and replies to the proposers of the applied entries.
     pub(crate) fn apply_run(&self, entries: Vec<EntryResponder<Types>>) -> io::Result<()> {
         let mut progress = self.progress.lock();
-        // The entry that the group failed of may have changed half of the machine, and a start may have met it before
-        // the engine does.
+        // The failed entry may have been partially applied, possibly by the startup replay before the engine reached
+        // it.
         if let Some(failure) = self.failure.get() {
             return Err(self.fail(failure.clone()));
         }
@@ -150,14 +150,14 @@ impl Applier {
             let mode = progress.mode_of(entry.log_id().index);
             run.push((entry, responder), mode).map_err(|failure| self.fail(failure))?;
         }
-        // Before the machine: an entry out of place would change it, and a machine cannot go back.
+        // Validate first, because the state machine cannot undo an out-of-order entry.
         run.check_follows(&progress).map_err(|failure| self.fail(failure))?;
         let Run { mut steps, places, responders } = run;
         let mut places = places.into_iter();
         let mut responders = responders.into_iter();
         let result = self.machine.apply_run(&mut steps, &mut |applied| {
             for ((step, place), responder) in applied.iter_mut().zip(&mut places).zip(&mut responders) {
-                // Before the proposer is answered: whoever acts on the answer must find the entry applied.
+                // Update the progress before replying, so that the proposer observes its entry as applied.
                 progress.note(place);
                 let Step { frame, mode, .. } = &*step;
                 tracing::trace!(group = self.checkpoints.file(), ?mode, header = ?frame.header, "applied");
@@ -167,12 +167,13 @@ impl Applier {
                 }
             }
         });
-        if let Err(RefusedEntry { step, error }) = result {
+        if let Err(FailedEntry { step, error }) = result {
             let index = steps[step].frame.header.position.index;
             return Err(self.fail(GroupFailure::Entry { index, error }));
         }
         let applied = progress.applied;
-        // The machine holds the entry by now: a leader whose blank entry is announced may act, and read it, at once.
+        // Announce only after applying, because a new leader may read the state as soon as its blank entry is
+        // announced.
         drop(progress);
         if let Some(applied) = applied {
             self.announce(applied.leader_id);
@@ -180,8 +181,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Ends the group in order, for this reason or an earlier one: openraft stops it when it gets the error. A caller
-    /// that may have changed the machine holds `progress`.
+    /// Records the failure, unless one is already recorded, and returns an error that makes openraft stop the group. A
+    /// caller that may have modified the state machine must hold `progress`.
     pub(crate) fn fail(&self, failure: GroupFailure) -> io::Error {
         let failure = self.failure.get_or_init(|| failure);
         io::Error::other(format!("{failure}; {}", failure.remedy()))
@@ -191,10 +192,11 @@ impl Applier {
         self.applied_leader.send_if_modified(|known| known.replace(leader) != Some(leader));
     }
 
-    /// State and place of one moment. None if nothing was applied yet, or the machine has failed.
+    /// Captures the state and applied position atomically. Returns `None` if nothing has been applied or the state
+    /// machine has failed.
     pub(crate) fn capture(&self) -> Option<Checkpoint> {
         let mut progress = self.progress.lock();
-        // The entry that the group failed of may have changed half of the machine.
+        // The failed entry or snapshot may have been partially applied.
         if matches!(self.failure.get(), Some(GroupFailure::Entry { .. } | GroupFailure::State { .. })) {
             return None;
         }
@@ -222,11 +224,11 @@ impl Applier {
         let received = Checkpoint::decode(data).map_err(io::Error::other)?;
         let checkpoint = received.rebased(base, meta.last_membership.clone()).map_err(io::Error::other)?;
 
-        // Before the state is durable: from then on this replica counts in a group of several, and giving up a loss alone
-        // must be refused even if everything else here is damaged.
+        // Record the membership before the state becomes durable. From then on this replica belongs to a multi-replica
+        // group, and `accept-loss` must be rejected even if all its other files are damaged.
         self.members.note(meta.last_membership.membership()).await.map_err(io::Error::other)?;
-        // Held from here to the save: a checkpoint of the former state, captured before and saved after, would replace the
-        // installed one, and the log that the former state needs is purged by then.
+        // Hold this until the save completes. Otherwise a checkpoint captured before the install could be saved after
+        // it, replacing the installed state with one whose log entries have been purged.
         let _saving = self.checkpoints.saving.lock().await;
         {
             let mut progress = self.progress.lock();
@@ -235,24 +237,24 @@ impl Applier {
             restored.map_err(|error| {
                 self.fail(GroupFailure::State { file: "a peer's snapshot".to_owned(), error })
             })?;
-            // Under one lock with the machine: a checkpoint taken in between would join the new state to the old place.
+            // Update under the same lock, or a concurrent checkpoint could pair the new state with the old position.
             *progress = Progress::at(&checkpoint);
         }
         let position = position_of(base);
-        // For the purge that openraft asks for next: this log has no entry at `base` that would tell the offset.
+        // openraft purges next. The local log has no entry at `base`, so the purge takes the next offset from here.
         *self.installed.lock() = Some(Anchor { position, next_offset: checkpoint.next_offset });
-        // openraft purges the log up to `base` when this returns, so the state must be durable before.
+        // The state must be durable before this returns, because openraft then purges the log up to `base`.
         self.checkpoints.save(checkpoint).await.map_err(io::Error::other)?;
-        // After the save: a reader that was told of the new start must find it again after a crash.
+        // Publish only after saving, so that a log start that a reader has observed survives a crash.
         self.machine.publish(position);
         self.announce(base.leader_id);
         let (group, index) = (self.checkpoints.file(), position.index);
-        tracing::info!(group, index, "installed a snapshot of the leader");
+        tracing::info!(group, index, "installed a snapshot from the leader");
         Ok(())
     }
 }
 
-/// openraft's handle on an [`Applier`]: its state machine and its snapshot builder.
+/// Implements openraft's state machine and snapshot builder traits for an [`Applier`].
 #[derive(Clone)]
 pub(crate) struct Adapter(pub(crate) Arc<Applier>);
 
@@ -276,8 +278,7 @@ impl RaftStateMachine<Types> for Adapter {
         Ok(())
     }
 
-    /// A snapshot is made of the newest durable checkpoint. Only a forced one may be made of the present
-    /// state.
+    /// Snapshots are built from the latest durable checkpoint. Only a forced snapshot may use the current state.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self> {
         if !force {
             self.0.checkpoints.latest()?.base()?;
@@ -305,8 +306,8 @@ impl RaftSnapshotBuilder<Types> for Adapter {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let snapshot = self.0.checkpoints.latest().and_then(|checkpoint| checkpoint.to_snapshot());
-        // An empty snapshot: openraft asks for one at a start on a purged log, but recovery has refused a log
-        // without its state before.
+        // openraft requests a snapshot when it starts on a purged log. The empty fallback is safe, because recovery has
+        // already rejected a purged log that has no checkpoint.
         let of_nothing = || Snapshot { meta: SnapshotMeta::default(), snapshot: Bytes::new() };
         Ok(snapshot.unwrap_or_else(of_nothing))
     }

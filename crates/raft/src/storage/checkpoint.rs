@@ -1,9 +1,9 @@
-//! Checkpoints: a machine's accumulated state with the place in the log that it belongs to; one file per
-//! replica.
+//! Checkpoints: a state machine's accumulated state and its log position, stored in one file per replica.
 //!
-//! The file is the durable form of the machine, and the newest one is also what a snapshot is made of.
-//! Invariant: a checkpoint is written only when the log has flushed the entry it stands at, except for an
-//! installed snapshot, whose log begins above it.
+//! The checkpoint is the durable form of the state machine, and snapshots are built from the latest one.
+//!
+//! Invariant: a checkpoint is written only after the log has flushed its applied entry. The exception is an installed
+//! snapshot, after which the log starts just above that entry.
 
 use std::sync::Arc;
 
@@ -24,23 +24,24 @@ pub(crate) const CHECKPOINT_VERSION: u8 = 1;
 /// A machine's state at one moment.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Checkpoint {
-    /// The last entry that was applied to what is derived from the log.
+    /// The last entry applied to the derived state.
     pub(crate) applied: LogId,
     /// The offset that follows `applied`.
     pub(crate) next_offset: u64,
-    /// The first index that the accumulated state does not contain; above `applied` only after an installed
-    /// snapshot.
+    /// The first index not included in the accumulated state. It exceeds `applied.index + 1` only after a snapshot
+    /// install.
     pub(crate) live_from: u64,
-    /// Memberships in log order: the one in effect at the base first, the one in effect at `applied` last.
+    /// Memberships in log order, from the one in effect at the base to the one in effect at `applied`.
     pub(crate) memberships: Vec<StoredMembership>,
     pub(crate) anchor: Option<Anchor>,
-    /// Came as a snapshot: the log below and up to `applied` is not this replica's.
+    /// True if this was installed from a snapshot. Local log entries up to `applied` must then be discarded.
     pub(crate) installed: bool,
     pub(crate) machine: Bytes,
 }
 
 impl Checkpoint {
-    /// Where a snapshot made of this checkpoint stands. None while an anchored machine has trimmed nothing.
+    /// Returns the position of a snapshot built from this checkpoint, or `None` if an anchored state machine has not
+    /// trimmed anything yet.
     pub(crate) fn base(&self) -> Option<Anchor> {
         match self.anchor {
             None => Some(Anchor { position: position_of(self.applied), next_offset: self.next_offset }),
@@ -49,7 +50,7 @@ impl Checkpoint {
         }
     }
 
-    /// The membership in effect at `index`.
+    /// Returns the membership in effect at `index`.
     pub(crate) fn membership_at(&self, index: u64) -> StoredMembership {
         let at = effective_at(&self.memberships, index);
         at.and_then(|at| self.memberships.get(at)).cloned().unwrap_or_default()
@@ -62,11 +63,11 @@ impl Checkpoint {
         Some(Snapshot { meta, snapshot: self.encode().into() })
     }
 
-    /// The checkpoint from which a replica starts that installs this one as a snapshot at `base`.
+    /// Converts a checkpoint received as a snapshot at `base` into the checkpoint that the receiver starts from.
     pub(crate) fn rebased(self, base: LogId, membership: StoredMembership) -> Result<Self, Malformed> {
         let own = self.base().ok_or(Malformed("snapshot: it has no base"))?;
         if own.position != position_of(base) || base.index > self.applied.index {
-            return Err(Malformed("snapshot: its base is not that of its header"));
+            return Err(Malformed("snapshot: its base does not match its header"));
         }
         let live_from = if planted(Bug::SnapshotAppliedTwice) {
             base.index
@@ -114,19 +115,18 @@ impl Checkpoint {
     }
 }
 
-/// Where in `memberships` the one in effect at `index` is.
+/// Returns the position in `memberships` of the one in effect at log index `index`.
 pub(crate) fn effective_at(memberships: &[StoredMembership], index: u64) -> Option<usize> {
     memberships.iter().rposition(|stored| stored.log_id().is_none_or(|log_id| log_id.index <= index))
 }
 
-/// Keeps the checkpoint file of one replica, and the newest durable checkpoint in memory.
+/// Manages a replica's checkpoint file and caches the latest durable checkpoint.
 pub(crate) struct Checkpoints {
     store: Store,
     environment: Environment,
     file: String,
     latest: Mutex<Option<Arc<Checkpoint>>>,
-    /// Held from taking a machine's state to having saved it, so that an older state never replaces a newer
-    /// one.
+    /// Held from capturing the state until it is saved, so that an older state never replaces a newer one.
     pub(crate) saving: tokio::sync::Mutex<()>,
 }
 
@@ -152,7 +152,7 @@ pub(crate) fn load(store: &Store, file: &str) -> Result<StoredCheckpoint, OpenEr
         }
         Ok(Some((version, _))) => Err(OpenError::Newer { path: file.to_owned(), version }),
         Err(corrupt @ OpenError::Corrupt { .. }) => Ok(StoredCheckpoint::Damaged(corrupt.to_string())),
-        // The disk does not give it: as good as damaged, and the damage of this group alone.
+        // Treat an unreadable file as damaged. It affects only this group.
         Err(OpenError::Io(fatal)) if matches!(fatal.operation, "read" | "measure") => {
             Ok(StoredCheckpoint::Damaged(fatal.to_string()))
         }
@@ -180,12 +180,13 @@ impl Checkpoints {
         self.latest.lock().clone()
     }
 
-    /// Takes a checkpoint that is durable already, or that stands for a state without a log.
+    /// Makes `checkpoint` the latest without saving it. It must already be durable, or describe a state that has no
+    /// log.
     pub(crate) fn adopt(&self, checkpoint: Checkpoint) {
         *self.latest.lock() = Some(Arc::new(checkpoint));
     }
 
-    /// Makes a checkpoint durable and the newest. The caller holds `saving`.
+    /// Saves a checkpoint durably and makes it the latest. The caller must hold `saving`.
     pub(crate) async fn save(&self, checkpoint: Checkpoint) -> Result<(), Fatal> {
         if planted(Bug::PurgeAheadOfCheckpoint) {
             self.adopt(checkpoint);
@@ -195,13 +196,13 @@ impl Checkpoints {
         let saved = self.environment.run_blocking(move || {
             store.save_file(&file, u32::from(CHECKPOINT_VERSION), &checkpoint.encode()).map(|()| checkpoint)
         });
-        // Durable first: the newest checkpoint is what openraft purges the log up to.
+        // Adopt it only once it is durable, because openraft purges the log up to the latest checkpoint's base.
         self.adopt(saved.await?);
         Ok(())
     }
 }
 
-/// True if everything up to `position` is on this replica's disk, or below its log.
+/// Returns true if every entry up to `position` has been flushed or purged locally.
 pub(crate) fn is_flushed(log: &Log, position: Position) -> bool {
     let bounds = log.bounds();
     let purged = bounds.purged.is_some_and(|purged| purged.index >= position.index);

@@ -1,4 +1,4 @@
-//! Writes checkpoints in the background, and has openraft snapshot and purge once a durable one has a new
+//! Writes checkpoints in the background, and triggers a snapshot and log purge when a durable checkpoint has a new
 //! base.
 
 use std::{sync::Arc, time::Duration};
@@ -17,8 +17,8 @@ use crate::{
     },
 };
 
-/// How often, and how many times, to look whether the log has flushed what was applied. A follower can apply
-/// entries that a majority of others has flushed before its own disk has.
+/// Polling interval and limit while waiting for the log to flush the applied entries. A replica can apply entries that
+/// a quorum has flushed before its own disk has.
 const FLUSH_POLL: Duration = Duration::from_millis(2);
 const FLUSH_POLLS_MAX: u32 = 500;
 
@@ -27,7 +27,7 @@ pub(crate) struct CheckpointTask {
     raft: openraft::Raft<Types, Adapter>,
     interval: Duration,
     snapshot_entries: u64,
-    /// The base of the last snapshot that openraft was asked for.
+    /// The base index of the last snapshot requested from openraft.
     snapshot_index: u64,
     stop: CancellationToken,
 }
@@ -46,7 +46,7 @@ impl CheckpointTask {
 
     pub(crate) async fn run(mut self) {
         if let Some(base) = self.due_base() {
-            // openraft counts the checkpoint of a start as a snapshot taken before, so it purges only when told to.
+            // openraft treats the startup checkpoint as an existing snapshot and does not purge for it unless asked.
             self.snapshot_index = base;
             drop(self.raft.trigger().purge_log(base).await);
         }
@@ -57,7 +57,7 @@ impl CheckpointTask {
                 () = time::sleep(self.interval) => (),
             }
             if let Err(error) = save(&self.applier).await {
-                tracing::error!(%error, "failed to save a checkpoint; the group stops");
+                tracing::error!(%error, "failed to save a checkpoint; stopping the group");
                 drop(self.raft.shutdown().await);
                 return;
             }
@@ -69,7 +69,7 @@ impl CheckpointTask {
         }
     }
 
-    /// The base of the newest durable checkpoint, if the log should be purged up to it.
+    /// Returns the base index of the latest durable checkpoint if a purge up to it is due.
     fn due_base(&self) -> Option<u64> {
         let checkpoint = self.applier.checkpoints.latest()?;
         let base = checkpoint.base()?.position.index;
@@ -85,14 +85,15 @@ pub(crate) async fn save(applier: &Applier) -> Result<(), Fatal> {
     if applier.progress.lock().applied == saved {
         return Ok(());
     }
-    // Captured before the wait for the flush: entries applied meanwhile belong to the next checkpoint, whose own end is
-    // waited for.
+    // Capture before waiting for the flush, so that the position to wait for is fixed. Entries applied in the meantime
+    // go into the next checkpoint.
     let Some(mut checkpoint) = applier.capture() else { return Ok(()) };
     if planted(Bug::AppliedAheadOfFlush) {
         checkpoint.applied = applier.log.bounds().last.map_or(checkpoint.applied, log_id_of);
         return applier.checkpoints.save(checkpoint).await;
     }
-    // At a start, openraft purges a log that ends below what was applied.
+    // The checkpoint must not get ahead of the log. At startup, openraft purges a log that ends below the applied
+    // index.
     let position = position_of(checkpoint.applied);
     for _ in 0..FLUSH_POLLS_MAX {
         if is_flushed(&applier.log, position) {

@@ -1,4 +1,4 @@
-//! Full compaction of a replica whose group is not open: a checkpoint in another encoding takes the place of all its files.
+//! Offline compaction, which replaces a replica's log and checkpoint with a single re-encoded checkpoint.
 
 use std::io;
 
@@ -22,24 +22,24 @@ pub struct Compaction<'a> {
 }
 
 impl<'a> Compaction<'a> {
-    /// None without a readable checkpoint; the group reports damage when it opens.
+    /// Loads the checkpoint. Returns `None` if it is missing or unreadable. Any damage is reported when the group
+    /// opens.
     pub async fn prepare(host: &Host, group: GroupId, log: &'a Log) -> Option<Self> {
         let checkpoints = Checkpoints::new(host.store().clone(), group, host.environment().clone());
         let StoredCheckpoint::Intact(checkpoint) = checkpoints.load().await.ok()? else { return None };
         Some(Self { checkpoints, checkpoint, log })
     }
 
-    /// The machine's state, as the machine encoded it.
+    /// Returns the encoded state from the checkpoint.
     #[must_use]
     pub fn state(&self) -> &[u8] {
         &self.checkpoint.machine
     }
 
-    /// Empties the log and stores `state`, which must mean the same as [`Self::state`]. False, with nothing changed, if the
-    /// machine needs its log or the checkpoint does not stand at the log's end.
+    /// Clears the log and saves `state`, which must be equivalent to [`Self::state`].
     ///
-    /// # Errors
-    /// If the disk fails.
+    /// Returns false and changes nothing if the state machine is anchored or the checkpoint is not at the end of the
+    /// log.
     pub async fn run(self, state: Vec<u8>) -> io::Result<bool> {
         let Self { checkpoints, checkpoint, log } = self;
         let bounds = log.bounds();
@@ -48,7 +48,7 @@ impl<'a> Compaction<'a> {
         {
             return Ok(false);
         }
-        // The log first: after a crash in between, the old encoding tells the caller to compact again.
+        // Clear the log first. After a crash between the two steps, the old encoding makes the caller compact again.
         durable(|done| log.clear(done)).await?;
         checkpoints
             .save(Checkpoint { machine: state.into(), ..checkpoint })

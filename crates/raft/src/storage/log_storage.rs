@@ -1,7 +1,7 @@
-//! openraft's log storage over a `fanfare_log::Log`: entries in, entries out, votes; no copy of a payload.
+//! Implements openraft's log and vote storage on a `fanfare_log::Log`, without copying payloads.
 //!
-//! `committed` is not saved: a leader's first act is a blank entry whose commit commits everything below it,
-//! and the checkpoint bounds what is applied again after a start.
+//! The commit index is not persisted. A new leader appends a blank entry, and committing it commits all earlier
+//! entries. The checkpoint bounds how much is applied again after a restart.
 
 use std::{
     fmt::Debug,
@@ -27,14 +27,16 @@ use crate::{
     storage::apply::Applier,
 };
 
-/// One message to a follower carries at most this much payload, or one entry.
+/// Maximum payload bytes per replication message. A larger entry is sent alone.
 const REPLICATION_BYTES_MAX: u64 = 2 << 20;
-/// Entries are handed to the machine in pieces of at most this much payload, or one entry.
+/// Maximum payload bytes per read when applying entries. A larger entry is read alone.
 pub(crate) const APPLY_BYTES_MAX: u64 = 4 << 20;
 
-/// The log of one replica as openraft uses it, for writing and for reading. What it shares with the replica's machine
-/// is the machine's: the log, the start of the log after an installed snapshot, the record of members, and the latch of
-/// the first damage that a read meets, with its file and place (openraft's errors do not keep it apart from others).
+/// A replica's log reader and writer for openraft.
+///
+/// State shared with the state machine lives in the [`Applier`]: the log, the anchor of an installed snapshot, the
+/// members record and the failure latch. Read errors are recorded in the latch with their file and position, because
+/// openraft's errors do not distinguish damage from other failures.
 #[derive(Clone)]
 pub(crate) struct LogStorage {
     applier: Arc<Applier>,
@@ -50,7 +52,7 @@ impl LogStorage {
         &self.applier.log
     }
 
-    /// Refuses to cut what is applied: it is committed, and the machine cannot go back. The caller truncates next.
+    /// Fails the group if a truncation would remove applied entries, which are committed and cannot be undone.
     fn check_truncation(&self, last_kept: Option<u64>) -> io::Result<()> {
         let applied = self.applier.progress.lock().applied.map(|applied| applied.index);
         match applied.filter(|applied| last_kept < Some(*applied)) {
@@ -70,7 +72,7 @@ impl LogStorage {
         self.noted(self.environment.run_blocking(move || log.read(from, end, bytes_max)).await)
     }
 
-    /// Keeps the damage that a read met.
+    /// Converts a read result, recording any corruption or I/O error as the group's failure.
     pub(crate) fn noted<T>(&self, read: Result<T, ReadError>) -> io::Result<T> {
         if let Err(error @ (ReadError::Corrupt { .. } | ReadError::Io { .. })) = &read {
             self.applier.failure.get_or_init(|| GroupFailure::damaged(error));
@@ -83,7 +85,7 @@ impl LogStorage {
         frames.into_iter().map(|frame| Entry::from_frame(frame).map_err(io::Error::other)).collect()
     }
 
-    /// The offset that follows the entry `upto`, which a snapshot stands at.
+    /// Returns the offset that follows `upto`, the last entry of a snapshot.
     async fn offset_after(&self, upto: LogId) -> io::Result<u64> {
         let bounds = self.log().bounds();
         if bounds.last.is_some_and(|last| last.index >= upto.index) {
@@ -98,14 +100,16 @@ impl LogStorage {
         Ok(installed.map_or(bounds.next_offset, |anchor| anchor.next_offset))
     }
 
-    /// Refuses entries to which a leader has given other offsets than this log would: one of the two has lost or gained
-    /// an entry, and an acknowledgement would hide it. Refuses entries for which no offsets are left, too: a snapshot may
-    /// have anchored the log at any offset. The caller appends the entries next.
+    /// Validates the offsets of entries that are about to be appended, and fails the group if they are invalid.
+    ///
+    /// If the leader's offsets differ from the local ones, one of the logs has lost or gained an entry, and
+    /// acknowledging would hide the divergence. Offsets can also overflow, because a snapshot may anchor the log at any
+    /// offset.
     pub(crate) fn check_offsets(&self, entries: &[Entry]) -> io::Result<()> {
         let mut own_offset = self.log().bounds().next_offset;
         for entry in entries {
             if let Some(leader_offset) = entry.base_offset.filter(|claimed| *claimed != own_offset) {
-                // The entries before were lost with the disk, which is no fault of the replicas.
+                // If the store has failed, the earlier entries were never written. That is not divergence.
                 if let Some(failure) = self.log().store_failure() {
                     return Err(io::Error::other(failure));
                 }
@@ -113,7 +117,7 @@ impl LogStorage {
                 return Err(self.applier.fail(GroupFailure::Diverged { index, leader_offset, own_offset }));
             }
             let Some(end_offset) = own_offset.checked_add(u64::from(entry.count())) else {
-                let detail = format!("it takes {} offsets from {own_offset} on", entry.count());
+                let detail = format!("its {} offsets starting at {own_offset} overflow", entry.count());
                 let (index, error) = (entry.log_id().index, MachineError::Invalid { detail });
                 return Err(self.applier.fail(GroupFailure::Entry { index, error }));
             };
@@ -122,7 +126,7 @@ impl LogStorage {
         Ok(())
     }
 
-    /// The part of `range` that the log holds, as from..end.
+    /// Returns the part of `range` that is in the log, as a half-open `(from, end)` pair.
     pub(crate) fn held(&self, range: impl RangeBounds<u64>) -> (u64, u64) {
         let wanted_from = match range.start_bound() {
             Bound::Included(from) => *from,
@@ -137,7 +141,7 @@ impl LogStorage {
         let bounds = self.log().bounds();
         let first = match bounds.purged {
             Some(purged) => purged.index + 1,
-            // A log that was never purged begins where its first entry is.
+            // A log that was never purged starts at its first entry.
             None if wanted_from == 0 => {
                 self.log().segments().first().map_or(0, |segment| segment.first_index)
             }
@@ -149,8 +153,8 @@ impl LogStorage {
 }
 
 impl RaftLogReader<Types> for LogStorage {
-    /// openraft asks at a start alone, for memberships and log ids: the payloads of applications stay on disk. After
-    /// full load, the entries above the checkpoint are gigabytes.
+    /// openraft calls this only at startup, to find memberships and log ids. Application payloads are not read, because
+    /// there may be gigabytes of them after the checkpoint.
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -209,7 +213,8 @@ impl RaftLogStorage<Types> for LogStorage {
         if planted(Bug::VoteForgotten) {
             return Ok(());
         }
-        // Durable at return: openraft answers the candidate next, and a vote that is forgotten can be given twice.
+        // The vote must be durable before openraft responds. Otherwise a crash could let this replica vote twice in a
+        // term.
         durable(|done| self.log().save_vote(encoding::encode_vote(vote), done)).await
     }
 
@@ -221,11 +226,12 @@ impl RaftLogStorage<Types> for LogStorage {
         let entries: Vec<Entry> = entries.into_iter().collect();
         for entry in &entries {
             if let EntryPayload::Membership(membership) = &entry.payload {
-                // Before the log holds it: once it does, this replica's acknowledgements count in a group of several.
+                // Record the membership before appending it. From then on, this replica can be part of a multi-replica
+                // quorum.
                 self.applier.members.note(membership).await.map_err(io::Error::other)?;
             }
         }
-        // Before the append: a frame in the log is acknowledged by its sync, and a refusal would come too late.
+        // Validate before appending, because an appended frame is acknowledged as soon as it is synced.
         self.check_offsets(&entries)?;
         let frames = entries.into_iter().map(Entry::into_new_frame).collect();
         let done = move |result: Result<(), Fatal>| callback.io_completed(result.map_err(io::Error::other));
@@ -246,22 +252,22 @@ impl RaftLogStorage<Types> for LogStorage {
         }
         if let Some(last) = self.log().bounds().last.filter(|last| Some(last.index) > last_kept) {
             let (group, last) = (self.applier.checkpoints.file(), last.index);
-            tracing::info!(group, last_kept, last, "cut entries that another leader has replaced");
+            tracing::info!(group, last_kept, last, "truncating entries that conflict with the new leader");
         }
-        // Durable at return, as openraft relies on: what it appends next stands in the place of what is cut.
+        // openraft requires the truncation to be durable on return, because its next append reuses these indexes.
         durable(|done| self.log().truncate_after(last_kept, done)).await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let next_offset = self.offset_after(upto).await?;
         let position = position_of(upto);
-        // Nobody waits for a purge: if it fails, so does the store, and the next append says so.
+        // Do not wait for the purge. If it fails, the store fails, and the next append reports the error.
         self.log().purge(position, next_offset, Box::new(|_| ()));
         Ok(())
     }
 }
 
-/// Entries as their headers tell; memberships are read whole. Blocking.
+/// Builds entries from their headers, reading payloads only for membership entries. Blocking.
 fn outline(log: &Log, indexes: Range<u64>) -> Result<Vec<Result<Entry, Malformed>>, ReadError> {
     let mut headers = Vec::new();
     log.scan_headers(
@@ -285,7 +291,7 @@ fn outline(log: &Log, indexes: Range<u64>) -> Result<Vec<Result<Entry, Malformed
     Ok(entries)
 }
 
-/// Hands a request to the flusher and waits until it is durable.
+/// Submits a request to the log's flusher and waits until it is durable.
 pub(crate) async fn durable(request: impl FnOnce(OnDurable)) -> io::Result<()> {
     let (done, waiting) = oneshot::channel();
     request(Box::new(move |result| drop(done.send(result))));

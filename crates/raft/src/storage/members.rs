@@ -1,7 +1,8 @@
-//! The record that a group has had another member than this replica.
+//! A marker file that records whether a group has ever had more than one member.
 //!
-//! Log and checkpoint name the members as well, but both may be damaged when an operator asks whether a loss can be
-//! accepted. Invariant: the record is durable before log or checkpoint hold a membership with another member.
+//! The log and checkpoint also contain the membership, but both may be damaged when an operator runs `accept-loss`.
+//!
+//! Invariant: the marker is durable before the log or checkpoint contains a membership with another member.
 
 use fanfare_environment::Environment;
 use fanfare_log::{Fatal, OpenError, Store};
@@ -14,7 +15,7 @@ use crate::{
 
 const VERSION: u32 = 1;
 
-/// Keeps the record of one replica.
+/// Manages one replica's marker file.
 pub(crate) struct MembersRecord {
     store: Store,
     environment: Environment,
@@ -27,7 +28,7 @@ impl MembersRecord {
         Self { store, environment, file: file_name(group), is_written: Mutex::new(false) }
     }
 
-    /// Durable at return if the membership has several members. Written once per start; free after that.
+    /// Durably writes the marker if the membership has several members. Writes at most once after each startup.
     pub(crate) async fn note(&self, membership: &Membership) -> Result<(), Fatal> {
         if !has_several(membership) {
             return Ok(());
@@ -44,8 +45,8 @@ impl MembersRecord {
     }
 }
 
-/// Evidence, in words, that the group has had several members; None if there is none. `memberships` are those of the
-/// checkpoint. Blocking.
+/// Describes the evidence that the group has had several members, or returns `None` if there is none. `memberships`
+/// comes from the checkpoint. Blocking.
 pub(crate) fn evidence(
     store: &Store,
     group: GroupId,
@@ -63,7 +64,7 @@ pub(crate) fn evidence(
             Ok(membership) => described(&membership),
             Err(malformed) => doubt(&malformed),
         })),
-        // The file is there, and only a group with several members has one.
+        // The file's existence is sufficient evidence, because only multi-member groups have one.
         Err(error @ (OpenError::Corrupt { .. } | OpenError::Newer { .. } | OpenError::Io(_))) => {
             Ok(Some(doubt(&error)))
         }

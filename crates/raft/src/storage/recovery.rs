@@ -1,9 +1,9 @@
-//! The state that a replica starts from: its checkpoint if that fits its log, otherwise everything that the log
-//! retains.
+//! Restores a replica's state at startup: from its checkpoint if that is consistent with the log, and otherwise by
+//! replaying the log.
 //!
-//! If the state were ahead of the log, openraft would take the gap for a hole and purge the whole log up to the state.
-//! So a checkpoint above the log's last entry is thrown away, unless it is an installed snapshot, whose log is made to
-//! start above it here.
+//! If the state were ahead of the log, openraft would treat the gap as a hole and purge the whole log. A checkpoint
+//! beyond the last entry is therefore discarded. The exception is an installed snapshot, for which the log is purged
+//! here so that it starts after the snapshot.
 
 use std::{io, sync::Arc};
 
@@ -32,14 +32,14 @@ pub(crate) struct Recovery<'a> {
 }
 
 impl Recovery<'_> {
-    /// Restores the machine; returns the place in the log that it stands at.
+    /// Restores the state machine and returns its applied position.
     pub(crate) async fn run(&self) -> Result<Progress, OpenError> {
         let group = self.group;
         let stored = self.checkpoints.load().await;
         match stored.map_err(|error| self.unloadable(error))? {
             StoredCheckpoint::Missing => self.replay_all("there is no checkpoint"),
             StoredCheckpoint::Damaged(reason) => {
-                tracing::warn!(%group, reason, "checkpoint is damaged; the retained log is replayed instead");
+                tracing::warn!(%group, reason, "checkpoint is damaged; replaying the retained log instead");
                 self.replay_all(&format!("its checkpoint is damaged ({reason})"))
             }
             StoredCheckpoint::Intact(checkpoint) if checkpoint.installed => {
@@ -53,9 +53,9 @@ impl Recovery<'_> {
                 let last = bounds.last.or(bounds.purged).map(|last| last.index);
                 tracing::warn!(
                     %group, applied, last,
-                    "checkpoint is above the log's end; it is dropped and the retained log replayed"
+                    "checkpoint is ahead of the log; discarding it and replaying the retained log"
                 );
-                self.replay_all("its checkpoint is above the log's end")
+                self.replay_all("its checkpoint is ahead of the log")
             }
             StoredCheckpoint::Intact(checkpoint) => self.restore(checkpoint).await,
         }
@@ -66,14 +66,14 @@ impl Recovery<'_> {
         bounds.last.max(bounds.purged).is_none_or(|last| last.index < checkpoint.applied.index)
     }
 
-    /// Finishes an install that a crash interrupted between saving the state and purging the log.
+    /// Completes a snapshot install that crashed after saving the state but before purging the log.
     async fn finish_install(&self, checkpoint: &Checkpoint) -> io::Result<()> {
         let start = position_of(checkpoint.applied);
         if self.log.bounds().purged.is_some_and(|purged| purged.index >= start.index) {
             return Ok(());
         }
-        // The state is durable and was so before the purge was begun: only the purge is missing. The log's own entries are
-        // below the state, and a start that kept them would replay them into it.
+        // The state is saved before the purge starts, so only the purge is missing. The old entries predate the
+        // snapshot and must not be replayed into it.
         durable(|done| self.log.purge(start, checkpoint.next_offset, done)).await
     }
 
@@ -82,13 +82,13 @@ impl Recovery<'_> {
         if let Some(purged) = self.log.bounds().purged.filter(|purged| purged.index > applied.index) {
             let (applied, purged) = (applied.index, purged.index);
             return Err(self.unfit(&format!(
-                "the checkpoint stands at index {applied}, but the log was purged up to {purged}"
+                "the checkpoint is at index {applied}, but the log was purged up to {purged}"
             )));
         }
         self.machine.restore(&checkpoint.machine).map_err(|error| {
             self.unusable(GroupFailure::State { file: self.checkpoints.file().to_owned(), error })
         })?;
-        // After `restore`, which replaces derived state, too: in the other order the machine would start without it.
+        // This must follow `restore`, which resets the derived state.
         self.rebuild_derived(applied).await.map_err(|error| match error {
             RecoveryError::Log(error) => self.unusable(GroupFailure::damaged(error)),
             RecoveryError::Entry { index, source: error } => {
@@ -96,7 +96,8 @@ impl Recovery<'_> {
             }
         })?;
         let progress = Progress::at(&checkpoint);
-        // Adopted once all of it is restored: openraft makes snapshots of the adopted checkpoint and purges up to its base.
+        // Adopt only after a successful restore, because openraft snapshots the adopted checkpoint and purges up to its
+        // base.
         self.checkpoints.adopt(checkpoint);
         self.machine.publish(applied);
         Ok(progress)
@@ -111,13 +112,13 @@ impl Recovery<'_> {
         match self.log.bounds().purged {
             None => Ok(Progress::default()),
             Some(purged) => Err(self.unfit(&format!(
-                "{reason}, and the log was purged up to index {}: the state before it is gone",
+                "{reason}, and the log was purged up to index {}, so the earlier state is lost",
                 purged.index
             ))),
         }
     }
 
-    /// The checkpoint alone does not make up for the purged part of the log.
+    /// Returns the error for a checkpoint that does not cover the purged part of the log.
     fn unfit(&self, reason: &str) -> OpenError {
         self.unusable(GroupFailure::damaged(format!("{}: {reason}", self.checkpoints.file())))
     }
@@ -125,7 +126,7 @@ impl Recovery<'_> {
     fn unloadable(&self, error: fanfare_log::OpenError) -> OpenError {
         match error {
             fanfare_log::OpenError::Newer { path: file, version } => {
-                let error = MachineError::Newer { detail: format!("it is of version {version}") };
+                let error = MachineError::Newer { detail: format!("it has format version {version}") };
                 self.unusable(GroupFailure::State { file, error })
             }
             source => OpenError::Log { group: self.group, source },

@@ -1,9 +1,8 @@
-//! Repair of a damaged group by what is left of it, when an operator accepts the loss. Its store is open, the group is
-//! not.
+//! Offline repair of a damaged group after an operator accepts the data loss. The store is open, but the group is not.
 //!
-//! Only a group that never had another member can lose entries by its own decision. In any other, its peers hold what is
-//! lost here, and a replica with fillers in the place of committed entries would vote, and even lead, with a log that
-//! differs from theirs: such a replica is replaced.
+//! Only a group that has never had another member may discard entries. In any other group, the peers have the lost
+//! data. A replica with fillers in place of committed entries could vote, or even become leader, with a log that
+//! differs from theirs, so it must be replaced instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,9 +24,9 @@ use crate::{
 pub struct GroupDamage {
     /// Damage of the group's log.
     pub log: DamageReport,
-    /// The state below the log's start is gone: why. None if it is whole, or can be replayed.
+    /// Why the state before the log start is lost, or `None` if it is intact or can be replayed.
     pub state: Option<String>,
-    /// Replicas that the group has had besides this one, with this one. The loss cannot be accepted if there are any.
+    /// Describes the group's members if it has had other replicas. The loss cannot be accepted in that case.
     pub members: Option<String>,
 }
 
@@ -35,31 +34,31 @@ pub struct GroupDamage {
 pub enum RepairError {
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// Nothing was changed. `members` are replicas that the group has had.
+    /// The group has had the replicas listed in `members`. Nothing was changed.
     #[error(
-        "group {group} has had other members ({members}), which hold what is lost here: accept no loss, but remove this \
-         replica from the group and place a new one on this node"
+        "group {group} has had other members ({members}), which have the lost data: instead of accepting the loss, remove this \
+         replica from the group and create a new one on this node"
     )]
     HasPeers { group: GroupId, members: String },
 }
 
-/// One group that is not open.
+/// Repair operations on a group that is not open.
 pub struct Repair<'a> {
     pub store: &'a Store,
     pub group: GroupId,
 }
 
-/// Facts about a group beside its log.
+/// What can be determined about a group without reading its log entries.
 struct Known {
-    /// Hints of the checkpoint for the repair of the log.
+    /// Hints from the checkpoint for repairing the log.
     hints: RepairHints,
-    /// The fault of a checkpoint that is needed.
+    /// What is wrong with the checkpoint, if the group cannot do without it.
     state: Option<String>,
     members: Option<String>,
 }
 
 impl Repair<'_> {
-    /// Looks at everything and changes nothing. Blocking.
+    /// Reports all damage without changing anything. Blocking.
     ///
     /// # Errors
     /// If there is no such group, or its files cannot be read at all.
@@ -70,9 +69,11 @@ impl Repair<'_> {
         Ok(GroupDamage { log, state, members })
     }
 
-    /// Lets the group open without what [`Repair::inspect`] reports. Lost entries become entries of `filler_kind`
-    /// that take the same indexes and offsets; a lost state becomes `empty_state`, that of a machine whose log begins at
-    /// the anchor given. Durable at return; after an error or a crash, to be made again. Blocking.
+    /// Discards the damage reported by [`Repair::inspect`], so that the group can open. Blocking.
+    ///
+    /// Lost entries are replaced by entries of `filler_kind` with the same indexes and offsets. Lost state is replaced
+    /// by `empty_state`, which returns the state for a log that starts at the given anchor. The repair is durable on
+    /// return. After an error or crash, run it again.
     ///
     /// # Errors
     /// If the group has had other members, or a file cannot be read or written.
@@ -85,7 +86,7 @@ impl Repair<'_> {
         if let Some(members) = members {
             return Err(RepairError::HasPeers { group: self.group, members });
         }
-        // The checkpoint first: as long as the log is damaged, the group does not open, and the loss is found again.
+        // Repair the checkpoint first. After a crash here, the log is still damaged, so the loss is detected again.
         if let Some((position, next_offset)) =
             state.as_ref().and_then(|_| self.store.log_start(&self.log_name()))
         {
@@ -99,8 +100,8 @@ impl Repair<'_> {
         Ok(GroupDamage { log, state, members: None })
     }
 
-    /// Puts away what another replica than `replica` has left of this group, so that `replica` begins with nothing. All of it
-    /// is kept in the quarantine. To be repeated after an error or a crash. Blocking.
+    /// Quarantines this group's files if they belong to a different replica, so that `replica` starts empty. After an
+    /// error or crash, run it again. Blocking.
     ///
     /// # Errors
     /// If a file cannot be moved, or the log is open in this process.
@@ -109,15 +110,15 @@ impl Repair<'_> {
         if self.store.log_replica(&log) == Some(replica.0) {
             return Ok(());
         }
-        // The log last: as long as it is there, whatever else is left is found again.
+        // Move the log last. After a crash, its presence triggers the cleanup of any remaining files.
         for file in [file_name(self.group), members::file_name(self.group)] {
             self.store.quarantine_file(&file, &log).map_err(|error| self.unreadable(error.into()))?;
         }
         self.store.retire_log(&log).map_err(|source| self.unreadable(source))
     }
 
-    /// The first entry says who votes, and without a checkpoint nothing else does. If it is lost: the offset after
-    /// what is lost with it.
+    /// Without a checkpoint, only the first entry records the voters. If that entry is lost, returns the offset after
+    /// the damaged range that contains it.
     fn lost_voters(&self, known: &RepairHints) -> Result<Option<u64>, OpenError> {
         if !known.positions.is_empty() {
             return Ok(None);
@@ -137,7 +138,7 @@ impl Repair<'_> {
                 if purged.is_some_and(|(purged, _)| purged.index > checkpoint.applied.index) =>
             {
                 let applied = checkpoint.applied.index;
-                let state = format!("{file} stands at index {applied}, below the log's start");
+                let state = format!("{file} is at index {applied}, below the start of the log");
                 (RepairHints::default(), Some(state), checkpoint.memberships)
             }
             StoredCheckpoint::Intact(checkpoint) => {
@@ -154,11 +155,11 @@ impl Repair<'_> {
         };
         let members = members::evidence(self.store, self.group, &memberships);
         let members = members.map_err(|source| self.unreadable(source))?;
-        // Without a purge, everything that the state is made of is in the log.
+        // If the log was never purged, the whole state can be rebuilt from it.
         Ok(Known { hints, state: state.filter(|_| purged.is_some()), members })
     }
 
-    /// Replaces the checkpoint by one that stands at `applied`, with this replica as the only voter.
+    /// Replaces the checkpoint with an empty one at `applied`, with this replica as the only voter.
     fn save_empty_state(
         &self,
         applied: Position,

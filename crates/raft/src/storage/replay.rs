@@ -1,8 +1,7 @@
-//! The entries of a sole voter above its checkpoint, applied before the engine starts.
+//! Applies a sole voter's entries after its checkpoint, before the engine starts.
 //!
-//! Each of them is committed by the election that follows, and no other replica can have one cut. The engine would
-//! elect itself and write a blank entry first, and read them only then. So they are read here, while the log is still
-//! as the last run left it: a log that cannot be read is not written to. The engine finds them applied.
+//! This is safe because the upcoming election commits all of them and no other replica can truncate them. The engine
+//! would append a blank entry before reading them. Reading them first ensures that a damaged log is never written to.
 
 use std::{collections::BTreeSet, io, ops::ControlFlow, ops::Range, sync::Arc};
 
@@ -28,11 +27,11 @@ pub(crate) struct Replay<'a> {
 }
 
 impl Replay<'_> {
-    /// Applies what the log holds above what is applied, if this replica is the only voter.
+    /// Applies all remaining log entries if this replica is the only voter.
     ///
     /// # Errors
-    /// If an entry cannot be read. An entry that the machine refuses is no error: the group opens, serves what comes
-    /// before it, and fails of it, as at any later moment.
+    /// If an entry cannot be read. An entry that the state machine rejects is not an error here. The group opens in the
+    /// failed state and serves the earlier entries, just as it would after a failure at runtime.
     pub(crate) async fn run(&self) -> io::Result<()> {
         let next = self.applier.progress.lock().applied.map_or(0, |applied| applied.index + 1);
         let (mut next, end) = self.storage.held(next..);
@@ -50,7 +49,8 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// True if this replica is the only voter of the last membership, committed or not: the one that Raft goes by.
+    /// Returns true if this replica is the only voter in the latest membership, which Raft uses even if it is
+    /// uncommitted.
     async fn is_sole_voter(&self, unapplied: Range<u64>) -> io::Result<bool> {
         let log = self.applier.log.clone();
         let newest = self.environment.run_blocking(move || newest_membership(&log, unapplied)).await;
@@ -65,7 +65,7 @@ impl Replay<'_> {
     }
 }
 
-/// The newest membership among `indexes`, found by the headers of the entries. Blocking.
+/// Finds the latest membership entry in `indexes` by scanning frame headers. Blocking.
 fn newest_membership(log: &Log, indexes: Range<u64>) -> Result<Option<Frame>, ReadError> {
     let mut newest = None;
     log.scan_headers(
@@ -82,12 +82,12 @@ fn newest_membership(log: &Log, indexes: Range<u64>) -> Result<Option<Frame>, Re
     Ok(log.read(index, index + 1, 0)?.into_iter().next())
 }
 
-/// Applies the first entries of `indexes`, 4 MiB at most; returns the index that follows them. Blocking.
+/// Applies about 4 MiB of entries from the start of `indexes` and returns the next index. Blocking.
 fn apply_piece(applier: &Applier, indexes: Range<u64>) -> io::Result<u64> {
     let read = applier.log.read(indexes.start, indexes.end, APPLY_BYTES_MAX);
     let frames = read.map_err(|error| applier.fail(GroupFailure::damaged(error)))?;
     let Some(last) = frames.last() else {
-        let detail = format!("the log ends before entry {}, and was said to hold it", indexes.start);
+        let detail = format!("the log ends before entry {}, although its bounds include it", indexes.start);
         return Err(applier.fail(GroupFailure::damaged(detail)));
     };
     let next = last.header.position.index + 1;

@@ -1,5 +1,4 @@
-//! Three replicas whose snapshots are anchored: trimmed on command, yet a new replica gets every retained
-//! entry.
+//! Anchored snapshots with three replicas. After a trim, a new replica still receives every retained entry.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -42,7 +41,7 @@ async fn a_new_replica_gets_the_trimmed_state_and_every_retained_entry() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_was_down_across_a_trim_recovers_and_a_restarted_one_goes_on() {
+async fn follower_recovers_after_missing_a_trim_and_after_a_restart() {
     let network = MemoryNetwork::default();
     let mut nodes = three(&network).await;
     let (at, term) = leader(&nodes).await;
@@ -73,7 +72,7 @@ async fn a_follower_that_was_down_across_a_trim_recovers_and_a_restarted_one_goe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_promoted_learner_leads_on_from_the_same_offsets() {
+async fn promoted_learner_continues_from_the_same_offsets() {
     let network = MemoryNetwork::default();
     let mut nodes = three(&network).await;
     let (at, term) = leader(&nodes).await;
@@ -106,7 +105,7 @@ async fn a_promoted_learner_leads_on_from_the_same_offsets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_cut_off_is_replaced_and_its_lost_proposal_is_not_applied() {
+async fn isolated_leader_is_replaced_and_its_uncommitted_proposal_is_not_applied() {
     let network = MemoryNetwork::default();
     let nodes = three(&network).await;
     let (at, term) = leader(&nodes).await;
@@ -142,7 +141,7 @@ async fn a_leader_that_is_cut_off_is_replaced_and_its_lost_proposal_is_not_appli
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_at_any_moment_of_an_install_leaves_a_replica_that_starts() {
+async fn replica_starts_after_a_crash_at_any_point_of_a_snapshot_install() {
     let network = MemoryNetwork::default();
     let nodes = three(&network).await;
     let (at, term) = leader(&nodes).await;
@@ -168,7 +167,7 @@ async fn a_crash_at_any_moment_of_an_install_leaves_a_replica_that_starts() {
             match sum(&node) {
                 0 => assert_eq!(
                     purged, None,
-                    "after {operations}: the log was purged for a state that is not there"
+                    "after {operations}: the log was purged before the state was saved"
                 ),
                 restored => {
                     assert_eq!((restored, purged), (state, Some(anchor.position)), "after {operations}");
@@ -178,5 +177,5 @@ async fn a_crash_at_any_moment_of_an_install_leaves_a_replica_that_starts() {
             node.stop().await;
         }
     }
-    assert!(with_state > 0, "no crash fell behind the install");
+    assert!(with_state > 0, "no crash happened after the install");
 }

@@ -1,4 +1,4 @@
-//! Three replicas over one in-memory network, and what a test asks of them.
+//! Helpers for three-replica groups on an in-memory network.
 
 use std::time::Duration;
 
@@ -22,12 +22,12 @@ pub(super) async fn leave(network: &MemoryNetwork, node: Node) -> Files {
     node.stop().await
 }
 
-/// Three voters, the first of which began the group.
+/// Starts three voters. The first one bootstraps the group.
 pub(super) async fn three(network: &MemoryNetwork) -> Vec<Node> {
     three_with(network, &[(); 3].map(|()| MemoryFileSystem::default()), settings(1).timing).await
 }
 
-/// Three voters, each on its disk.
+/// Starts three voters on the given disks.
 pub(super) async fn three_on(network: &MemoryNetwork, disks: &[MemoryFileSystem; 3]) -> Vec<Node> {
     three_with(network, disks, settings(1).timing).await
 }
@@ -49,7 +49,7 @@ pub(super) async fn three_with(
     nodes
 }
 
-/// Which of `nodes` leads, and in which term.
+/// Waits for a leader and returns its index in `nodes` and its term.
 pub(super) async fn leader(nodes: &[Node]) -> (usize, u64) {
     let mut look = tokio::time::interval(Duration::from_millis(5));
     let led = async {
@@ -73,7 +73,7 @@ pub(super) async fn publish(node: &Node, term: u64, entries: u32) {
     timeout(DEADLINE, last.unwrap().applied()).await.expect("applied in time").unwrap();
 }
 
-/// Trims to the `nth` entry that the leader still has, and waits until it is purged there.
+/// Trims to the leader's `nth` retained entry and waits until the leader has purged it.
 pub(super) async fn trim_to(node: &Node, term: u64, nth: usize) -> Seen {
     let first = node.group.log().bounds().purged.map_or(0, |purged| purged.index + 1);
     let retained =
@@ -84,7 +84,7 @@ pub(super) async fn trim_to(node: &Node, term: u64, nth: usize) -> Seen {
     anchor
 }
 
-/// What a replica has above `index`: the retained events.
+/// Returns the replica's retained entries above `index`.
 pub(super) fn retained(node: &Node, index: u64) -> Vec<Seen> {
     node.group.read(|ledger| ledger.seen.iter().filter(|seen| seen.position.index > index).cloned().collect())
 }
@@ -94,7 +94,7 @@ pub(super) fn sum(node: &Node) -> u64 {
 }
 
 pub(super) async fn assert_same(node: &Node, leader: &Node, above: u64) {
-    // The proposer hears of an entry before those who watch what is applied do, so ask the machine itself.
+    // Proposers get their replies before positions are published, so read the state machine directly.
     let last = leader.group.read(|ledger| ledger.seen.last().map_or(0, |seen| seen.position.index));
     node.applies_upto(last).await;
     assert_eq!(retained(node, above), retained(leader, above), "replica {}", node.replica);

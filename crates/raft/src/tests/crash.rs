@@ -1,4 +1,4 @@
-//! Crashes: what a restart finds after power is lost between any two operations on the disk.
+//! Tests recovery from a power failure between any two disk operations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +18,7 @@ use crate::storage::apply::Adapter;
 use crate::storage::checkpoint_task;
 use crate::storage::log_storage::durable;
 
-/// One run that appends, trims and checkpoints; for each acknowledgement, the operations on the disk until
-/// then.
+/// Runs a workload that appends, trims and checkpoints. Returns the disk operation count at each acknowledgement.
 async fn run(fs: &MemoryFileSystem) -> Vec<(usize, u64)> {
     let node = Node::open(Files::over(fs.clone()), 1, Arc::new(NoPeers)).await;
     node.group.initialize(vec![member(1)]).await.unwrap();
@@ -38,8 +37,8 @@ async fn run(fs: &MemoryFileSystem) -> Vec<(usize, u64)> {
     acknowledged
 }
 
-/// Every entry takes one offset and adds one, so whatever is trimmed: state and log agree if sum and offset
-/// do.
+/// Asserts that the state matches the log. Every entry takes one offset and adds one to the sum, so the sum must equal
+/// the next offset regardless of trims.
 async fn assert_whole(files: Files, acknowledged: u64, context: &str) {
     let node = Node::open(files, 1, Arc::new(NoPeers)).await;
     node.leading().await;
@@ -53,7 +52,7 @@ async fn assert_whole(files: Files, acknowledged: u64, context: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_crash_loses_what_was_acknowledged_or_parts_state_from_log() {
+async fn crash_never_loses_acknowledged_entries_or_desynchronizes_state_and_log() {
     let fs = MemoryFileSystem::default();
     let acknowledged = run(&fs).await;
     let begin = acknowledged[0].0;
@@ -68,7 +67,7 @@ async fn no_crash_loses_what_was_acknowledged_or_parts_state_from_log() {
 }
 
 #[tokio::test]
-async fn a_checkpoint_never_stands_above_what_the_log_has_flushed() {
+async fn checkpoint_is_never_ahead_of_the_flushed_log() {
     let files = Files::in_memory();
     let store = files.store();
     let log = files.log(&store, 1);
@@ -76,7 +75,7 @@ async fn a_checkpoint_never_stands_above_what_the_log_has_flushed() {
     let entry =
         NewFrame { kind: 0, position: Default::default(), count: 0, time_ms: 0, payload: Payload::default() };
     let log_id = log_id_of(entry.position);
-    // Two others have flushed the entry, so it is committed and applied; here it is not even appended.
+    // The entry is committed by the other two replicas and applied here, but is not yet in the local log.
     let committed = stream::iter([Ok((Entry::new_blank(log_id), None))]);
     Adapter(applier.clone()).apply(committed).await.unwrap();
     assert_eq!(applier.capture().map(|checkpoint| position_of(checkpoint.applied)), Some(entry.position));

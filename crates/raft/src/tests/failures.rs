@@ -1,4 +1,4 @@
-//! Entries that a machine cannot apply: their group fails in order, at every start, and no other does.
+//! An entry that cannot be applied fails its own group cleanly at every startup, and no others.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ async fn fails(node: &Node) -> GroupFailure {
     let mut role = node.group.role();
     let failed = role.wait_for(|role| *role == Role::Failed);
     timeout(DEADLINE, failed).await.expect("fails in time").unwrap();
-    node.group.failure().expect("the group names its failure").clone()
+    node.group.failure().expect("the group reports its failure").clone()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -57,7 +57,7 @@ async fn an_entry_that_cannot_be_applied_fails_its_group_at_every_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_other_groups_of_the_node_go_on() {
+async fn group_failure_does_not_affect_other_groups() {
     let (node, term) = with_entries_in(Files::in_memory(), 5).await;
     let other_id = GroupId::Catalog;
     let roll = fanfare_log::RollPolicy { segment_bytes: 4096, age_ms: u64::MAX };
@@ -84,7 +84,7 @@ async fn the_other_groups_of_the_node_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_state_that_an_entry_broke_never_gets_into_a_checkpoint() {
+async fn partially_applied_entry_is_never_checkpointed() {
     let (node, _) = with_entries_in(Files::in_memory(), 5).await;
     let node = Node::open(node.stop().await, 1, Arc::new(NoPeers)).await;
     let term = node.leading().await;
@@ -102,7 +102,7 @@ async fn a_state_that_an_entry_broke_never_gets_into_a_checkpoint() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_checkpoint_that_this_program_cannot_read_fails_its_group_alone() {
+async fn undecodable_checkpoint_fails_only_its_group() {
     let (node, _) = with_entries_in(Files::in_memory(), 5).await;
     let files = node.stop().await;
     let unusable = async || match Node::try_open(
@@ -136,7 +136,7 @@ async fn a_checkpoint_that_this_program_cannot_read_fails_its_group_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_entry_with_other_offsets_than_its_leaders_is_refused_and_not_acknowledged() {
+async fn entry_with_diverging_offsets_is_not_acknowledged() {
     let network = MemoryNetwork::default();
     let mut nodes = three(&network).await;
     let (at, term) = leader(&nodes).await;
@@ -147,7 +147,7 @@ async fn an_entry_with_other_offsets_than_its_leaders_is_refused_and_not_acknowl
     let (lead, replica) = (nodes[at].replica, nodes[follower].replica);
     let files = leave(&network, nodes.remove(follower)).await;
     let leader = nodes.iter().find(|node| node.replica == lead).unwrap();
-    // The same log id, and another number of events: Raft itself takes the two entries for one.
+    // Same log id but a different event count, so Raft alone cannot distinguish the two entries.
     publish(leader, term, 1).await;
     let position = Position { index: last.index + 1, ..leader.group.log().bounds().last.unwrap() };
     let store = files.store();
@@ -173,7 +173,7 @@ async fn an_entry_with_other_offsets_than_its_leaders_is_refused_and_not_acknowl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_whose_disk_has_failed_is_not_called_diverged() {
+async fn disk_failure_is_not_reported_as_divergence() {
     let network = MemoryNetwork::default();
     let disks = [(); 3].map(|()| MemoryFileSystem::default());
     let nodes = three_on(&network, &disks).await;

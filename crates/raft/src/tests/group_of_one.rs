@@ -1,4 +1,4 @@
-//! The group whose only voter is this node.
+//! Tests of a single-replica group.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ fn on_disk(dir: &tempfile::TempDir) -> Files {
 }
 
 #[tokio::test]
-async fn what_is_acknowledged_is_there_after_a_restart() {
+async fn acknowledged_entries_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (node, term) = started(on_disk(&dir)).await;
     let first = node.apply(term, add(3, b"abc")).await;
@@ -47,7 +47,7 @@ async fn a_read_after_an_acknowledgement_waits_until_the_entry_is_published() {
     let published = node.group.read(|ledger| ledger.applied.subscribe());
     let (holds, is_held) = tokio::sync::oneshot::channel();
     let (reads, has_read) = std::sync::mpsc::sync_channel(1);
-    // On a thread, with a wait of its own: a machine that cannot publish may hold up the timers of the runtime.
+    // Use a thread with its own timeout, because a blocked state machine can stall the runtime's timers.
     let holder = tokio::task::spawn_blocking(move || {
         let _held = published.borrow();
         holds.send(()).unwrap();
@@ -63,7 +63,7 @@ async fn a_read_after_an_acknowledgement_waits_until_the_entry_is_published() {
 }
 
 #[tokio::test]
-async fn a_start_does_not_wait_for_an_election_timeout() {
+async fn startup_does_not_wait_for_an_election_timeout() {
     let (node, _) = started(Files::in_memory()).await;
     let files = node.stop().await;
     let began = Instant::now();
@@ -101,7 +101,7 @@ async fn proposals_of_one_task_keep_their_order() {
 }
 
 #[tokio::test]
-async fn a_proposal_whose_answer_nobody_awaits_is_applied_all_the_same() {
+async fn dropped_proposal_is_still_applied() {
     let (node, term) = started(Files::in_memory()).await;
     drop(node.propose(term, add(4, b"x")).await);
     node.reaches("applies it", |ledger| ledger.seen.len() == 1).await;
@@ -109,7 +109,7 @@ async fn a_proposal_whose_answer_nobody_awaits_is_applied_all_the_same() {
 }
 
 #[tokio::test]
-async fn a_proposal_for_an_ended_term_is_refused() {
+async fn proposal_for_an_ended_term_is_rejected() {
     let (node, term) = started(Files::in_memory()).await;
     let refused = node.group.propose(term - 1, add(1, b"late")).await.err();
     assert_eq!(refused, Some(ProposeError::TermEnded));
@@ -120,7 +120,7 @@ async fn a_proposal_for_an_ended_term_is_refused() {
 }
 
 #[tokio::test]
-async fn a_replica_without_a_group_leads_nothing() {
+async fn uninitialized_replica_does_not_become_leader() {
     let node = Node::open(Files::in_memory(), 1, Arc::new(NoPeers)).await;
     let refused = node.group.propose(1, add(1, b"x")).await.err();
     assert_eq!(refused, Some(ProposeError::NotLeader { leader: None }));
@@ -128,7 +128,7 @@ async fn a_replica_without_a_group_leads_nothing() {
 }
 
 #[tokio::test]
-async fn a_stopped_group_takes_no_proposals() {
+async fn stopped_group_rejects_proposals() {
     let (node, term) = started(Files::in_memory()).await;
     let group = node.group.clone();
     node.stop().await;
@@ -146,7 +146,7 @@ async fn a_restart_applies_only_what_is_above_the_checkpoint() {
     let term = node.leading().await;
     node.apply(term, add(1, b"y")).await;
     assert_eq!((node.calls.restored(), node.calls.recovered()), (1, 1));
-    assert_eq!(node.calls.live(), 1, "the checkpoint of the stop contains the rest");
+    assert_eq!(node.calls.live(), 1, "the shutdown checkpoint contains the rest");
     assert_eq!(node.group.read(|ledger| ledger.seen.len()), 101);
     node.stop().await;
 }
@@ -180,7 +180,7 @@ async fn a_stale_view_of_the_role_does_not_bind_a_proposal_to_another_term() {
 }
 
 #[tokio::test]
-async fn a_failed_sync_stops_the_group_for_good() {
+async fn failed_sync_stops_the_group_permanently() {
     let fs = MemoryFileSystem::default();
     let (node, term) = started(Files::over(fs.clone())).await;
     node.apply(term, add(1, b"x")).await;

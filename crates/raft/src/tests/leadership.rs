@@ -1,4 +1,4 @@
-//! The end of a leadership: leases that expire, leaders that nobody answers, a group of one that needs nobody.
+//! Tests of leader leases, quorum loss and leadership transfer.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{
 
 const FAST: Timing = Timing { heartbeat_ms: 150, election_min_ms: 300, election_max_ms: 600 };
 
-/// Elections that no busy machine begins by itself.
+/// Timeouts long enough that a busy machine does not trigger an election.
 const CALM: Timing = Timing { heartbeat_ms: 100, election_min_ms: 4000, election_max_ms: 8000 };
 
 fn others(of: u64) -> impl Iterator<Item = u64> {
@@ -29,7 +29,7 @@ async fn becomes(node: &Node, what: &str, wanted: impl Fn(&Role) -> bool) -> Rol
     *reached.unwrap_or_else(|_| panic!("replica {}: {what}", node.replica)).unwrap()
 }
 
-/// Proposes to whoever leads until one entry is applied.
+/// Proposes to the current leader until one entry is applied.
 async fn somebody_applies(nodes: &[Node]) {
     let applied = async {
         let mut look = tokio::time::interval(Duration::from_millis(10));
@@ -38,18 +38,18 @@ async fn somebody_applies(nodes: &[Node]) {
             for node in nodes {
                 let Role::Leader { term } = *node.group.role().borrow() else { continue };
                 let Ok(pending) = node.group.propose(term, add(1, b"x")).await else { continue };
-                // A leader that is cut off holds what it has taken, so no answer is waited for long.
+                // An isolated leader never completes its proposals, so use a short timeout.
                 if let Ok(Ok(_)) = timeout(Duration::from_millis(500), pending.applied()).await {
                     return;
                 }
             }
         }
     };
-    timeout(DEADLINE, applied).await.expect("somebody takes writes in time");
+    timeout(DEADLINE, applied).await.expect("a leader accepts writes in time");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn isolated_leader_gives_its_role_up_before_another_leads() {
+async fn isolated_leader_loses_its_lease_before_another_is_elected() {
     let network = MemoryNetwork::default();
     let nodes = three_with(&network, &Default::default(), FAST).await;
     let (at, term) = leader(&nodes).await;
@@ -62,7 +62,7 @@ async fn isolated_leader_gives_its_role_up_before_another_leads() {
     }
     let cut = Instant::now();
 
-    // Whatever a quorum answered was sent before the cut.
+    // Every message that a quorum acknowledged was sent before the partition.
     sleep_until(cut + Duration::from_millis(FAST.election_max_ms * 8 / 10)).await;
     assert!(!lease.is_valid(), "the lease outlives 80 % of what voters grant");
     let expired = becomes(old, "gives its role up", |role| !matches!(role, Role::Leader { .. })).await;
@@ -83,9 +83,9 @@ async fn isolated_leader_gives_its_role_up_before_another_leads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_that_hears_a_quorum_again_goes_on_in_its_term() {
+async fn leader_resumes_in_the_same_term_when_its_quorum_returns() {
     let network = MemoryNetwork::default();
-    // The followers' patience is longer than the lease by far.
+    // The followers' election timeout is much longer than the lease.
     let nodes = three(&network).await;
     let (at, term) = leader(&nodes).await;
     let old = &nodes[at];
@@ -96,8 +96,8 @@ async fn leader_that_hears_a_quorum_again_goes_on_in_its_term() {
     becomes(old, "its lease expires", |role| *role == Role::LeaseExpired { term }).await;
     network.mend();
     let mut lease = old.group.lease();
-    timeout(DEADLINE, lease.valid()).await.expect("a quorum answers again");
-    becomes(old, "goes on", |role| *role == Role::Leader { term }).await;
+    timeout(DEADLINE, lease.valid()).await.expect("a quorum responds again");
+    becomes(old, "resumes as leader", |role| *role == Role::Leader { term }).await;
     old.apply(term, add(1, b"b")).await;
     for node in &nodes {
         assert_same(node, old, 0).await;
@@ -108,7 +108,7 @@ async fn leader_that_hears_a_quorum_again_goes_on_in_its_term() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_that_hears_nobody_is_replaced_and_writes_go_on() {
+async fn leader_that_receives_nothing_is_replaced_and_writes_continue() {
     let network = MemoryNetwork::default();
     let nodes = three_with(&network, &Default::default(), FAST).await;
     let (at, term) = leader(&nodes).await;
@@ -127,7 +127,7 @@ async fn leader_that_hears_nobody_is_replaced_and_writes_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn follower_that_hears_its_leader_wakes_for_heartbeats_alone() {
+async fn idle_follower_wakes_only_for_heartbeats() {
     const HEARTBEATS: u64 = 10;
     let network = MemoryNetwork::default();
     let nodes = three(&network).await;
@@ -139,12 +139,14 @@ async fn follower_that_hears_its_leader_wakes_for_heartbeats_alone() {
         arrived.get(&TrafficClass::Control).copied().unwrap_or(0)
     };
     let hears = async |count| {
-        let heard = heartbeats();
-        timeout(DEADLINE, eventually(|| heartbeats() >= heard + count)).await.expect("heard in time");
+        let received = heartbeats();
+        timeout(DEADLINE, eventually(|| heartbeats() >= received + count))
+            .await
+            .expect("heartbeats arrive in time");
     };
     hears(2).await;
     let wakes = follower.group.engine_wakes(hears(HEARTBEATS)).await;
-    // The clock alone would wake it five times for each heartbeat.
+    // An unpaused tick would wake it five times per heartbeat.
     assert!(wakes < 3 * HEARTBEATS, "it woke {wakes} times");
     for node in nodes {
         leave(&network, node).await;
@@ -152,7 +154,7 @@ async fn follower_that_hears_its_leader_wakes_for_heartbeats_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn group_of_one_needs_no_answer_to_act() {
+async fn sole_voter_lease_is_unlimited() {
     let timing = Timing { heartbeat_ms: 10, election_min_ms: 30, election_max_ms: 60 };
     let settings = Settings { replica: 1, timing };
     let node =
@@ -163,7 +165,7 @@ async fn group_of_one_needs_no_answer_to_act() {
     let (lease, mut role) = (node.group.lease(), node.group.role());
     role.borrow_and_update();
     sleep_until(Instant::now() + Duration::from_millis(5 * timing.election_max_ms)).await;
-    assert_eq!(lease.end(), LeaseEnd::Unlimited, "it waits for no answer, and sets no timer");
+    assert_eq!(lease.end(), LeaseEnd::Unlimited, "a sole voter needs no acknowledgements or timer");
     assert!(lease.is_valid() && !role.has_changed().unwrap());
     node.apply(term, add(1, b"a")).await;
     assert_eq!(lease.refusals(), 0);
@@ -172,7 +174,7 @@ async fn group_of_one_needs_no_answer_to_act() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_hands_over_loses_and_refuses_nothing_under_way() {
+async fn leadership_transfer_completes_all_inflight_proposals() {
     let network = MemoryNetwork::default();
     let nodes = three_with(&network, &Default::default(), FAST).await;
     let (at, term) = leader(&nodes).await;
@@ -193,7 +195,7 @@ async fn a_leader_that_hands_over_loses_and_refuses_nothing_under_way() {
     becomes(old, "follows", |role| matches!(role, Role::Follower { .. })).await;
     let (new, _) = leader(&nodes).await;
     assert_ne!(new, at);
-    assert!(!old.group.hand_over(&avoided).await, "it does not lead");
+    assert!(!old.group.hand_over(&avoided).await, "it is no longer the leader");
     somebody_applies(&nodes).await;
     for node in nodes {
         leave(&network, node).await;
@@ -201,7 +203,7 @@ async fn a_leader_that_hands_over_loses_and_refuses_nothing_under_way() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_goes_only_to_who_can_take_it_at_once() {
+async fn leadership_transfers_only_to_a_ready_successor() {
     let network = MemoryNetwork::default();
     let nodes = three_with(&network, &Default::default(), CALM).await;
     let (at, _) = leader(&nodes).await;
@@ -214,21 +216,21 @@ async fn leadership_goes_only_to_who_can_take_it_at_once() {
     for other in others(silent) {
         network.cut(silent, other);
     }
-    // Nothing that was sent later is answered.
+    // Wait until the last acknowledgement is too old to count.
     sleep_until(Instant::now() + Duration::from_secs(1)).await;
     assert_eq!(offer(old, silent).await, Err(LeadershipError::Silent));
 
     let follows = Role::Follower { leader: ReplicaId(next) };
     let taken = async {
         let mut look = tokio::time::interval(Duration::from_millis(10));
-        // An answer may be late on a busy machine.
+        // A response may be late on a busy machine.
         while *old.group.role().borrow() != follows {
             if offer(old, next).await.is_err() {
                 look.tick().await;
             }
         }
     };
-    timeout(DEADLINE, taken).await.expect("the one that answers takes over in time");
+    timeout(DEADLINE, taken).await.expect("the responsive voter takes over in time");
     assert_eq!(offer(old, next).await, Err(LeadershipError::NotLeader));
     for node in nodes {
         leave(&network, node).await;

@@ -1,4 +1,4 @@
-//! The machine of the tests: a list of entries, derived from the log, and a sum with an anchor, accumulated.
+//! The test state machine. Its derived state is a list of entries, and its accumulated state is a sum and an anchor.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,11 +12,11 @@ use crate::{Anchor, ApplyMode, MachineError, Proposal, RecoveryError, StateMachi
 pub(super) const ADD: u8 = 1;
 const TRIM: u8 = 2;
 const ANCHOR_BYTES: usize = 32;
-/// A kind that the machine does not know, and one whose entries break its invariant.
+/// Entry kinds that fail: one is unknown, and the other violates an invariant.
 pub(super) const NEWER: u8 = 77;
 pub(super) const BROKEN: u8 = 78;
 
-/// Counts what was asked of a machine, across its restarts.
+/// Counts calls to the state machine across restarts.
 #[derive(Default)]
 pub(super) struct Calls {
     pub(super) live: AtomicU64,
@@ -43,7 +43,7 @@ impl Calls {
     }
 }
 
-/// An entry that takes offsets, as the log of this replica has it.
+/// An applied entry with its offsets in this replica's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Seen {
     pub(super) position: Position,
@@ -54,10 +54,10 @@ pub(super) struct Seen {
 
 pub(super) struct Ledger {
     pub(super) seen: Vec<Seen>,
-    /// Of every payload byte ever applied, trimmed or not.
+    /// The sum of all payload bytes ever applied, including trimmed ones.
     pub(super) sum: u64,
     pub(super) anchor: Option<Anchor>,
-    /// Makes checkpoints of machines with an anchor as large as a test wants them.
+    /// Pads the checkpoints of an anchored state machine to the size that a test needs.
     pub(super) padding: Vec<u8>,
     pub(super) applied: watch::Sender<Position>,
     calls: Arc<Calls>,
@@ -151,7 +151,7 @@ impl StateMachine for Ledger {
     }
 }
 
-/// `count` offsets whose payload is `bytes`.
+/// Builds a proposal that occupies `count` offsets.
 pub(super) fn add(count: u32, bytes: &[u8]) -> Proposal {
     let payload = Payload::new(vec![Bytes::copy_from_slice(bytes)]);
     Proposal { kind: ADD, count, time_ms: 1, payload }

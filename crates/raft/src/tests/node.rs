@@ -15,7 +15,7 @@ use crate::{
     storage::{apply::Applier, checkpoint::Checkpoints, members::MembersRecord},
 };
 
-/// Longer than anything takes on a busy machine; a test that waits this long has failed.
+/// A timeout that is generous even on a busy machine.
 pub(super) const DEADLINE: Duration = Duration::from_secs(60);
 pub(super) const GROUP: GroupId = GroupId::Partition(PartitionId { stream: Stream::Events, index: 0 });
 
@@ -61,7 +61,7 @@ impl Files {
     }
 }
 
-/// A machine without an anchor over `log`, without a group around it.
+/// Creates a standalone applier with an unanchored state machine.
 pub(super) fn applier(store: &Store, log: &Log) -> Arc<Applier> {
     Arc::new(Applier {
         machine: Arc::new(RwLock::new(Ledger::unanchored(Arc::new(Calls::default())))),
@@ -84,7 +84,7 @@ pub(super) struct Node {
     pub(super) group: Group<Ledger>,
 }
 
-/// Replica and timing of a node; its number is the replica's.
+/// Returns the default settings. The node id equals the replica id.
 #[derive(Clone, Copy)]
 pub(super) struct Settings {
     pub(super) replica: u64,
@@ -132,14 +132,14 @@ impl Node {
         }
     }
 
-    /// Stops in order, and gives the files back.
+    /// Shuts down cleanly and returns the files.
     pub(super) async fn stop(self) -> Files {
         self.group.shutdown().await;
         self.store.close();
         self.files
     }
 
-    /// The term in which this replica leads, as soon as it does.
+    /// Waits until this replica is the leader and returns its term.
     pub(super) async fn leading(&self) -> u64 {
         let mut role = self.group.role();
         let led = role.wait_for(|role| matches!(role, Role::Leader { .. }));
@@ -158,7 +158,7 @@ impl Node {
         timeout(DEADLINE, pending.applied()).await.expect("applied in time").unwrap()
     }
 
-    /// Waits until the machine looks as asked.
+    /// Waits until the state machine satisfies `condition`.
     pub(super) async fn reaches(&self, what: &str, condition: impl Fn(&Ledger) -> bool) {
         let mut applied = self.group.read(|ledger| ledger.applied.subscribe());
         let reached = async {
@@ -182,7 +182,7 @@ impl Node {
     }
 }
 
-/// Looks again and again; the caller sets the deadline.
+/// Polls until `condition` holds. The caller must apply a timeout.
 pub(super) async fn eventually(condition: impl Fn() -> bool) {
     let mut look = tokio::time::interval(Duration::from_millis(2));
     while !condition() {

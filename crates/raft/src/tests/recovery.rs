@@ -1,4 +1,4 @@
-//! What a replica does with a checkpoint that does not fit its log.
+//! Recovery from a checkpoint that is inconsistent with the log.
 
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ pub(super) async fn cannot_open(files: Files) -> String {
     }
 }
 
-/// Cuts the log behind the group's back, as a disk does that lied about a sync.
+/// Truncates the log behind the group's back, like a disk that lost synced data.
 fn cut_log(files: &Files, entries: u64) {
     let store = files.store();
     let log = files.log(&store, 1);
@@ -74,14 +74,14 @@ pub(super) fn edit_checkpoint(files: &Files, edit: impl FnOnce(&mut Vec<u8>)) {
 }
 
 #[tokio::test]
-async fn a_log_torn_below_its_checkpoint_loses_nothing_that_is_left() {
+async fn log_torn_below_its_checkpoint_keeps_the_remaining_entries() {
     let (node, _) = with_entries(60).await;
     let files = node.stop().await;
     cut_log(&files, 25);
 
     let node = Node::open(files, 1, Arc::new(NoPeers)).await;
     let term = node.leading().await;
-    assert_eq!(node.group.log().bounds().purged, None, "the log was taken for a hole");
+    assert_eq!(node.group.log().bounds().purged, None, "the gap was treated as a hole");
     assert_eq!(node.calls.restored(), 0, "the checkpoint is ahead of the log");
     let next = node.apply(term, add(1, b"c")).await;
     let (count, sum) = node.group.read(|ledger| (ledger.seen.len(), ledger.sum));
@@ -93,11 +93,11 @@ async fn a_log_torn_below_its_checkpoint_loses_nothing_that_is_left() {
 }
 
 #[tokio::test]
-async fn a_torn_log_that_was_purged_is_refused_and_left_alone() {
+async fn torn_purged_log_is_rejected_and_left_unchanged() {
     let files = trimmed_to_20().await;
     cut_log(&files, 5);
     let what = cannot_open(files.clone()).await;
-    assert!(what.contains("above the log's end") && what.contains("purged up to index"), "{what}");
+    assert!(what.contains("ahead of the log") && what.contains("purged up to index"), "{what}");
     let store = files.store();
     let bounds = files.log(&store, 1).bounds();
     assert!(bounds.last > bounds.purged, "the rest of the log is still there");
@@ -119,7 +119,7 @@ async fn without_a_usable_checkpoint_everything_retained_is_applied_again() {
 }
 
 #[tokio::test]
-async fn a_purged_log_without_a_usable_checkpoint_is_refused() {
+async fn purged_log_without_a_usable_checkpoint_is_rejected() {
     let files = trimmed_to_20().await;
     edit_checkpoint(&files, |bytes| bytes.truncate(10));
     let what = cannot_open(files).await;
@@ -128,7 +128,7 @@ async fn a_purged_log_without_a_usable_checkpoint_is_refused() {
 }
 
 #[tokio::test]
-async fn corruption_that_a_start_meets_is_told_from_other_errors_and_named() {
+async fn corruption_at_startup_is_reported_with_its_location() {
     let fs = MemoryFileSystem::default();
     let (node, _) = with_entries_in(Files::over(fs.clone()), 60).await;
     assert!(node.group.log().segments().first().unwrap().sealed);
@@ -142,7 +142,7 @@ async fn corruption_that_a_start_meets_is_told_from_other_errors_and_named() {
         what.contains(&named) && what.contains("at byte 512") && what.contains("offsets 0..120"),
         "{what}"
     );
-    // Without a checkpoint the machine recovers from nothing, and openraft is the first to read.
+    // Without a checkpoint there is nothing to rebuild, so the first read happens when entries are applied.
     edit_checkpoint(&files, |bytes| bytes.truncate(10));
     let what = cannot_open(files).await;
     assert!(
@@ -151,7 +151,7 @@ async fn corruption_that_a_start_meets_is_told_from_other_errors_and_named() {
     );
 }
 
-/// Entries in several sealed segments above the checkpoint, which is that of the tenth.
+/// Creates a checkpoint at the tenth entry, followed by several sealed segments.
 async fn far_above_the_checkpoint(fs: &MemoryFileSystem) -> Files {
     let (node, _) = with_entries_in(Files::over(fs.clone()), 10).await;
     let files = node.stop().await;
@@ -169,7 +169,7 @@ async fn far_above_the_checkpoint(fs: &MemoryFileSystem) -> Files {
 }
 
 #[tokio::test]
-async fn a_log_damaged_above_its_checkpoint_is_refused_before_anything_is_written_to_it() {
+async fn log_damaged_after_its_checkpoint_is_rejected_before_any_write() {
     let fs = MemoryFileSystem::default();
     let files = far_above_the_checkpoint(&fs).await;
     let last = |files: &Files| {
@@ -182,7 +182,7 @@ async fn a_log_damaged_above_its_checkpoint_is_refused_before_anything_is_writte
     let paths = fs.paths();
     let mut segments = paths.iter().filter(|path| path.extension().is_some_and(|ext| ext == "seg"));
     let sealed = segments.nth(2).unwrap();
-    // In the payload of the segment's first frame, which no header proves.
+    // Corrupt the first frame's payload, which a header scan does not verify.
     fs.flip(sealed, 512 + 64, 1);
     let what = cannot_open(files.clone()).await;
     assert!(what.contains(&sealed.display().to_string()) && what.contains("offsets 0..420"), "{what}");
@@ -195,9 +195,9 @@ async fn a_log_damaged_above_its_checkpoint_is_refused_before_anything_is_writte
     node.stop().await;
 }
 
-/// The payloads above the checkpoint are read when they are applied, and by nobody before.
+/// Payloads after the checkpoint must not be read until they are applied.
 #[tokio::test]
-async fn a_start_looks_for_memberships_without_reading_payloads() {
+async fn startup_finds_memberships_without_reading_payloads() {
     let fs = MemoryFileSystem::default();
     let files = Files { segment_bytes: 1 << 20, ..Files::over(fs.clone()) };
     let store = files.store();
@@ -216,7 +216,7 @@ async fn a_start_looks_for_memberships_without_reading_payloads() {
         fs.paths().into_iter().find(|path| path.extension().is_some_and(|ext| ext == "seg")).unwrap();
     let store = files.store();
     let log = files.log(&store, 1);
-    // The middle of an entry in the middle.
+    // Fail reads inside the payload of an entry in the middle of the log.
     fs.fail_reads(&segment, 300 << 10..310 << 10);
     assert!(log.read(0, 10, u64::MAX).is_err(), "the payloads cannot be read");
     let mut storage = LogStorage::new(&applier(&store, &log), Environment::system());
@@ -227,7 +227,7 @@ async fn a_start_looks_for_memberships_without_reading_payloads() {
 }
 
 #[tokio::test]
-async fn what_is_applied_is_not_truncated() {
+async fn applied_entries_are_never_truncated() {
     let files = Files::in_memory();
     let store = files.store();
     let log = files.log(&store, 1);
@@ -250,13 +250,13 @@ async fn what_is_applied_is_not_truncated() {
         let refused = storage.truncate_after(last_kept).await.unwrap_err().to_string();
         assert!(refused.contains("up to 6 are committed and applied"), "{refused}");
     }
-    assert_eq!(log.bounds().last.unwrap().index, 6, "nothing is cut");
+    assert_eq!(log.bounds().last.unwrap().index, 6, "the log is not truncated");
     assert_eq!(applier.failure.get(), Some(&GroupFailure::AppliedTruncated { first_cut: 6, applied: 6 }));
     store.close();
 }
 
 #[tokio::test]
-async fn a_checkpoint_that_the_disk_does_not_give_fails_its_group_alone() {
+async fn unreadable_checkpoint_fails_only_its_group() {
     let fs = MemoryFileSystem::default();
     let (node, term) = with_entries_in(Files::over(fs.clone()), 40).await;
     let anchor = node.group.read(|ledger| ledger.seen[19].clone());
@@ -284,7 +284,7 @@ async fn a_checkpoint_that_the_disk_does_not_give_fails_its_group_alone() {
 }
 
 #[tokio::test]
-async fn a_checkpoint_that_the_disk_does_not_give_is_made_again_from_a_whole_log() {
+async fn unreadable_checkpoint_is_rebuilt_from_a_complete_log() {
     let fs = MemoryFileSystem::default();
     let (node, _) = with_entries_in(Files::over(fs.clone()), 30).await;
     let before = node.group.read(|ledger| (ledger.seen.clone(), ledger.sum));
@@ -298,10 +298,10 @@ async fn a_checkpoint_that_the_disk_does_not_give_is_made_again_from_a_whole_log
 }
 
 #[tokio::test]
-async fn an_install_cut_short_by_a_crash_is_finished_at_the_next_start() {
+async fn interrupted_snapshot_install_completes_at_startup() {
     let (node, _) = with_entries(10).await;
     let files = node.stop().await;
-    // The state of a peer is saved, the log not yet purged to it: it ends far below.
+    // Simulate a saved snapshot whose purge has not happened, so the log ends far below it.
     edit_checkpoint(&files, |bytes| {
         let mut checkpoint = Checkpoint::decode(bytes.clone().into()).unwrap();
         checkpoint.applied.index = 1000;
@@ -324,9 +324,9 @@ async fn an_install_cut_short_by_a_crash_is_finished_at_the_next_start() {
     node.stop().await;
 }
 
-/// A snapshot may anchor a log at any offset: entries that find none left are refused, and nothing panics or wraps.
+/// A snapshot may anchor the log at any offset. Overflow must cause an error, not a panic or wraparound.
 #[tokio::test]
-async fn entries_without_room_for_their_offsets_are_refused() {
+async fn entries_with_overflowing_offsets_are_rejected() {
     let files = Files::in_memory();
     let store = files.store();
     let log = files.log(&store, 1);

@@ -1,4 +1,4 @@
-//! What a group is after its loss was accepted, and after a crash in the middle of that.
+//! Tests of accepting data loss, including crashes during the repair.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::{
 
 const FILLER: u8 = 9;
 
-/// The state of a machine that knows nothing but where its log begins.
+/// Returns an empty state whose log starts at `anchor`.
 fn empty_state(anchor: Anchor) -> Vec<u8> {
     let mut ledger = Ledger::anchored(Arc::default());
     ledger.anchor = Some(anchor);
@@ -36,7 +36,7 @@ fn accept(files: &Files) -> GroupDamage {
     accepted
 }
 
-/// What is whole is left alone; everything else becomes whole.
+/// Repairs the group if it is damaged, and leaves it unchanged otherwise.
 fn repair(files: &Files, story: &str) {
     let is_whole =
         |found: GroupDamage| found.log.damaged.is_empty() && !found.log.needs_repair && found.state.is_none();
@@ -47,7 +47,7 @@ fn repair(files: &Files, story: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_that_lost_its_voters_has_them_again_after_any_crash() {
+async fn repair_restores_lost_voters_after_any_crash() {
     let fs = MemoryFileSystem::default();
     let (node, _) = with_entries_in(Files::over(fs.clone()), 60).await;
     let files = node.stop().await;
@@ -55,7 +55,7 @@ async fn a_group_that_lost_its_voters_has_them_again_after_any_crash() {
     let paths = fs.paths();
     let first = paths.iter().find(|path| path.extension().is_some_and(|ext| ext == "seg")).unwrap();
     fs.flip(first, 520, 1);
-    // The damage is where its history begins.
+    // The damage is at the start of the log.
     let fs = fs.crashed(|_| Keep::All);
     let accepted = accept(&Files::over(fs.clone()));
     assert_eq!(accepted.log.damaged.first().map(|lost| lost.indexes.clone()), Some(0..1));
@@ -76,7 +76,7 @@ async fn a_group_that_lost_its_voters_has_them_again_after_any_crash() {
 }
 
 #[tokio::test]
-async fn a_checkpoint_from_below_the_log_is_a_lost_state() {
+async fn checkpoint_below_the_log_start_counts_as_lost_state() {
     let (node, _) = with_entries(10).await;
     let files = node.stop().await;
     let mut old = Vec::new();
@@ -96,7 +96,7 @@ async fn a_checkpoint_from_below_the_log_is_a_lost_state() {
     assert!(what.contains("but the log was purged up to"), "{what}");
     let found = inspect(&files);
     let state = found.state.expect("the state below the log's start is gone");
-    assert!(state.contains(&format!("checkpoint-{GROUP} stands at index")), "{state}");
+    assert!(state.contains(&format!("checkpoint-{GROUP} is at index")), "{state}");
     assert_eq!(found.log.damaged, []);
     assert_eq!(accept(&files).state, Some(state));
     assert_eq!(inspect(&files).state, None);
@@ -112,10 +112,10 @@ fn contents(fs: &MemoryFileSystem) -> Vec<(std::path::PathBuf, Vec<u8>)> {
     fs.paths().into_iter().map(read).collect()
 }
 
-/// The loss of a replica that has peers is refused, and nothing is changed.
+/// Asserts that accepting the loss is rejected because the replica has peers, and that nothing changes.
 fn is_refused(fs: &MemoryFileSystem, story: &str) {
     let files = Files::over(fs.clone());
-    // A start writes to the journal: the files are compared between two starts.
+    // Opening the store writes to the journal, so compare the files between two opens.
     let found = inspect(&files);
     assert!(found.members.is_some_and(|members| members.contains("replica 3 on node 3")), "{story}");
     let store = files.store();
@@ -131,7 +131,7 @@ fn is_refused(fs: &MemoryFileSystem, story: &str) {
     }
 }
 
-/// Three replicas; stops one of them that does not lead.
+/// Starts three replicas, then stops a follower and returns its files.
 async fn victim_of_three(trimmed_to: Option<usize>) -> MemoryFileSystem {
     let network = MemoryNetwork::default();
     let disks = [(); 3].map(|()| MemoryFileSystem::default());
@@ -153,7 +153,7 @@ async fn victim_of_three(trimmed_to: Option<usize>) -> MemoryFileSystem {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_loss_of_one_of_three_replicas_is_not_accepted_whatever_is_damaged() {
+async fn replica_with_peers_cannot_accept_loss_whatever_is_damaged() {
     let fs = victim_of_three(Some(30)).await;
     edit_checkpoint(&Files::over(fs.clone()), |bytes| bytes.truncate(10));
     is_refused(&fs, "the checkpoint, and the first memberships are purged");
@@ -177,7 +177,7 @@ async fn the_loss_of_one_of_three_replicas_is_not_accepted_whatever_is_damaged()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_replica_begins_with_nothing_after_any_crash_while_the_old_one_is_put_away() {
+async fn replacement_replica_starts_empty_after_any_crash_during_quarantine() {
     let fs = MemoryFileSystem::default();
     let (node, _) = with_entries_in(Files::over(fs.clone()), 60).await;
     let files = node.stop().await;

@@ -1,5 +1,5 @@
-//! openraft's own conformance suite over our storage. Its machine has no anchor: the suite takes a snapshot's
-//! place and the applied place for the same.
+//! Runs openraft's storage conformance suite. The state machine is unanchored, because the suite assumes that a
+//! snapshot is at the applied position.
 
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};

@@ -1,4 +1,4 @@
-//! Entries that never got a quorum, and votes that a restarted replica does not give.
+//! Tests of uncommitted log tails, and of votes withheld after a restart.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::{
     transport::{memory::MemoryNetwork, rpc},
 };
 
-/// Proposes entries of these counts to a leader without a quorum; returns when they are in its log.
+/// Proposes entries with these counts to a leader without a quorum, and waits until they are in its log.
 async fn uncommitted(node: &Node, term: u64, counts: &[u32]) -> Vec<PendingProposal<u64>> {
     let last = node.group.log().bounds().last.unwrap().index;
     let mut pending = Vec::new();
@@ -30,7 +30,7 @@ async fn uncommitted(node: &Node, term: u64, counts: &[u32]) -> Vec<PendingPropo
     pending
 }
 
-/// Who of `nodes` leads in a term above `term`.
+/// Waits for a leader with a term above `term`.
 async fn leader_above(nodes: &[Node], term: u64) -> (usize, u64) {
     let mut look = tokio::time::interval(Duration::from_millis(5));
     let led = async {
@@ -53,7 +53,7 @@ fn isolate(network: &MemoryNetwork, nodes: &[Node], at: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tails_of_several_terms_and_other_counts_give_way_to_what_is_committed() {
+async fn uncommitted_tails_from_several_terms_are_replaced_by_committed_entries() {
     let network = MemoryNetwork::default();
     let nodes = three(&network).await;
     let (first, first_term) = leader(&nodes).await;
@@ -68,7 +68,7 @@ async fn tails_of_several_terms_and_other_counts_give_way_to_what_is_committed()
     isolate(&network, &nodes, second);
     lost.extend(uncommitted(&nodes[second], second_term, &[4, 1]).await);
 
-    // The two tails stay apart from each other, and the third replica decides between what it has and the first's.
+    // Keep the two replicas with tails apart, so that the third chooses between its own log and the first's.
     let (second_replica, mended) = (nodes[second].replica, 6 - nodes[first].replica - nodes[second].replica);
     network.mend();
     network.cut(second_replica, nodes[first].replica);
@@ -87,7 +87,7 @@ async fn tails_of_several_terms_and_other_counts_give_way_to_what_is_committed()
             next_offset += u64::from(seen.count);
         }
         let first_tail = node.group.read(|ledger: &Ledger| ledger.seen.iter().any(|seen| seen.count == 8));
-        assert!(!first_tail, "replica {} has applied a tail that no quorum had", node.replica);
+        assert!(!first_tail, "replica {} applied an uncommitted tail", node.replica);
     }
     let outcomes = timeout(DEADLINE, join_all(lost.into_iter().map(PendingProposal::applied))).await;
     for outcome in outcomes.expect("resolved in time").into_iter().take(3) {
@@ -99,7 +99,7 @@ async fn tails_of_several_terms_and_other_counts_give_way_to_what_is_committed()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restarted_replica_gives_no_vote_for_one_maximum_election_timeout() {
+async fn restarted_replica_withholds_votes_for_one_maximum_election_timeout() {
     let network = MemoryNetwork::default();
     let mut nodes = three(&network).await;
     let (at, term) = leader(&nodes).await;
@@ -133,9 +133,9 @@ async fn restarted_replica_gives_no_vote_for_one_maximum_election_timeout() {
     let voter = open(voter_files, 2, slow).await;
     for body in [rpc::encode_pre_vote(&ballot(1000)), rpc::encode_vote(&ballot(1000))] {
         let Err(PeerError::Refused { reason }) = asks(body).await else { panic!("it votes") };
-        assert!(reason.contains("a leader's lease ago"), "{reason}");
+        assert!(reason.contains("one leader lease ago"), "{reason}");
     }
-    // The same ballot counts as soon as no leader can rely on a lease any more.
+    // The same vote request succeeds once any lease has expired.
     let fast = Timing { heartbeat_ms: 10, election_min_ms: 50, election_max_ms: 100 };
     let voter = open(leave(&network, voter).await, 2, fast).await;
     let mut term = 1000;

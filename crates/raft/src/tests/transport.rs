@@ -1,4 +1,4 @@
-//! Replicas over links that delay, lose, repeat, reorder and break: appends in a window, snapshots in chunks.
+//! Pipelined appends and chunked snapshots over links that delay, drop, duplicate, reorder and break.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::{
     transport::memory::{LinkFaults, LinkReport, MemoryNetwork},
 };
 
-/// A machine whose snapshot takes several chunks.
+/// Enough padding for the snapshot to need several chunks.
 const PADDING_BYTES: usize = 7 << 19;
 const CHUNKS: u64 = 4;
 const LINKS: [(u64, u64); 6] = [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)];
@@ -25,7 +25,7 @@ async fn leave_all(network: &MemoryNetwork, nodes: Vec<Node>) {
     }
 }
 
-/// All three, and a leader that has published and trimmed; its snapshot has [`CHUNKS`] chunks.
+/// Starts three replicas, publishes and trims. The leader's snapshot has [`CHUNKS`] chunks.
 async fn three_with_a_large_snapshot(network: &MemoryNetwork) -> (Vec<Node>, usize, u64) {
     let mut nodes = Vec::new();
     for replica in 1..=3 {
@@ -57,7 +57,7 @@ async fn learns_all(network: &MemoryNetwork, leader: &Node) -> Node {
     learner
 }
 
-/// Proposes to whoever leads; the number of proposals that were applied.
+/// Proposes to the current leader and returns the number of proposals that were applied.
 async fn publish_to_the_leader(nodes: &[Node], entries: u32) -> u32 {
     let (at, term) = leader(nodes).await;
     let mut pending = Vec::new();
@@ -72,14 +72,14 @@ async fn publish_to_the_leader(nodes: &[Node], entries: u32) -> u32 {
     applied
 }
 
-/// Requests that nobody answers any more must not stay in the table.
+/// Asserts that abandoned requests are removed from the request table.
 async fn assert_nothing_waits(node: &Node) {
     let settled = eventually(|| node.host.inbox().waiting() == 0);
     timeout(DEADLINE, settled).await.unwrap_or_else(|_| panic!("{} wait", node.host.inbox().waiting()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn appends_are_in_flight_together_and_never_more_than_the_window() {
+async fn appends_are_pipelined_up_to_the_window() {
     let network = MemoryNetwork::default();
     let nodes = three(&network).await;
     let (at, term) = leader(&nodes).await;
@@ -89,7 +89,7 @@ async fn appends_are_in_flight_together_and_never_more_than_the_window() {
         let far = LinkFaults { delay: Duration::from_millis(50), ..LinkFaults::default() };
         network.disturb(follower, lead, far);
     }
-    // One entry after another, so that no append takes many.
+    // Propose one entry at a time, so that they are not batched into a few appends.
     let mut pending = Vec::new();
     let mut pace = tokio::time::interval(Duration::from_millis(1));
     for i in 0..200_u32 {
@@ -110,8 +110,8 @@ async fn appends_are_in_flight_together_and_never_more_than_the_window() {
     leave_all(&network, nodes).await;
 }
 
-/// True if messages were lost, repeated and swapped, and every link was broken.
-fn have_bitten(network: &MemoryNetwork) -> bool {
+/// Returns true if messages were dropped, duplicated and reordered, and every link has broken.
+fn all_faults_took_effect(network: &MemoryNetwork) -> bool {
     let reports = LINKS.map(|(from, to)| network.report(from, to));
     let any = |of: fn(&LinkReport) -> u64| reports.iter().any(|report| of(report) > 0);
     any(|report| report.lost)
@@ -136,10 +136,10 @@ async fn replicas_agree_over_links_that_lose_repeat_delay_and_reorder() {
         network.disturb(from, to, faults);
     }
     let (mut accepted, mut rounds) = (0, 0);
-    // A fast machine puts the entries into few messages, so the rounds go on until each fault has bitten.
-    while rounds < 10 || !have_bitten(&network) {
+    // A fast machine batches entries into few messages, so continue until every fault has taken effect.
+    while rounds < 10 || !all_faults_took_effect(&network) {
         assert!(rounds < 500, "{:?}", LINKS.map(|(from, to)| network.report(from, to)));
-        // A link that loses heartbeats may cost a leadership; then others take the proposals.
+        // Lost heartbeats may cause an election, after which the new leader accepts the proposals.
         accepted += publish_to_the_leader(&nodes, 30).await;
         rounds += 1;
         if rounds == 5 {
@@ -159,7 +159,7 @@ async fn replicas_agree_over_links_that_lose_repeat_delay_and_reorder() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stream_that_breaks_among_appends_goes_on_from_what_the_follower_has() {
+async fn broken_append_stream_resumes_from_the_followers_log() {
     let network = MemoryNetwork::default();
     let nodes = three(&network).await;
     let (at, term) = leader(&nodes).await;
@@ -174,19 +174,19 @@ async fn stream_that_breaks_among_appends_goes_on_from_what_the_follower_has() {
         }
     }
     for follower in (1..=3).filter(|replica| *replica != lead) {
-        assert!(network.report(lead, follower).breaks > 0, "no break bit");
+        assert!(network.report(lead, follower).breaks > 0, "the link never broke");
     }
     leave_all(&network, nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_follower_holds_up_neither_the_others_nor_the_purge() {
+async fn silent_follower_blocks_neither_commits_nor_purging() {
     let network = MemoryNetwork::default();
     let nodes = three(&network).await;
     let (at, term) = leader(&nodes).await;
     publish(&nodes[at], term, 50).await;
     let (lead, silent) = (nodes[at].replica, nodes[(at + 1) % 3].replica);
-    // It takes appends and its answers get lost.
+    // The follower receives appends, but its responses are dropped.
     network.cut_one_way(silent, lead);
     publish(&nodes[at], term, 300).await;
     trim_to(&nodes[at], term, 100).await;
@@ -222,14 +222,14 @@ async fn snapshot_resumes_where_its_connection_broke() {
     let (nodes, at, _) = three_with_a_large_snapshot(&network).await;
     let lead = nodes[at].replica;
     network.break_link_before(lead, 4, TrafficClass::Snapshot, 3);
-    // The answer to the chunk that is sent again gets lost, too.
+    // Also drop the response to a chunk, so that the chunk is resent.
     network.break_link_before(4, lead, TrafficClass::Snapshot, 3);
     let learner = learns_all(&network, &nodes[at]).await;
     assert_eq!(learner.calls.restored(), 1, "one snapshot, as a whole");
     let report = network.report(lead, 4);
     assert_eq!(report.breaks, 2, "{report:?}");
     let arrived = report.arrived[&TrafficClass::Snapshot];
-    assert_eq!(arrived, CHUNKS + 1, "only the chunk whose answer was lost came twice");
+    assert_eq!(arrived, CHUNKS + 1, "only the unacknowledged chunk arrived twice");
     leave(&network, learner).await;
     leave_all(&network, nodes).await;
 }
@@ -247,13 +247,13 @@ async fn snapshot_survives_lost_repeated_reordered_and_damaged_chunks() {
         ..LinkFaults::default()
     };
     network.disturb(lead, 4, faults);
-    // Faults that come in a fixed rhythm may hit the same chunk again and again, so they end when each has bitten.
+    // Periodic faults could hit the same chunk repeatedly, so stop them once each has taken effect.
     let mended = async {
         let bitten = eventually(|| {
             let report = network.report(lead, 4);
             report.corrupted > 0 && report.repeated > 0 && report.lost > 0
         });
-        timeout(DEADLINE, bitten).await.expect("every kind of fault bites");
+        timeout(DEADLINE, bitten).await.expect("every kind of fault takes effect");
         network.mend();
     };
     let (learner, ()) = tokio::join!(learns_all(&network, &nodes[at]), mended);

@@ -1,4 +1,4 @@
-//! The receiving side of a host: what peers send reaches the group, or the request, that it is for.
+//! Dispatches incoming messages: requests to their group, and responses to the waiting requester.
 
 mod append_receiver;
 mod endpoint;
@@ -30,14 +30,14 @@ use crate::{
     transport::peer::{Message, MessageKind, PeerConnection, Requests, TrafficClass},
 };
 
-/// Requests of peers that are queued or in work, those of all groups together.
+/// Maximum bytes of queued and in-progress peer requests, across all groups.
 const INCOMING_BYTES_MAX: u32 = 256 << 20;
-/// Snapshots that a host receives at once. Each is in memory as a whole.
+/// Maximum number of concurrent incoming snapshots. Each is held entirely in memory.
 const INCOMING_TRANSFERS_MAX: usize = 2;
-/// An answer that finds no room in the connection for so long is dropped; its requester has given up by then.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A response is dropped if it cannot be queued within this time. The requester has timed out by then.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The open groups of one host, as a transport delivers to them. Cheap to clone.
+/// Routes messages from the transport to a host's open groups. Cheap to clone.
 #[derive(Clone)]
 pub struct Inbox {
     shared: Arc<InboxState>,
@@ -57,8 +57,9 @@ impl Inbox {
         Self { shared: Arc::new(InboxState { requests, groups: Mutex::default(), bytes, transfers }) }
     }
 
-    /// Takes one message that a peer sent; answers go back over `connection`. Never waits: a request that finds no room
-    /// is refused, so that no group holds up the messages of another.
+    /// Handles one incoming message. Responses are sent over `connection`.
+    ///
+    /// Never waits. A request is rejected if there is no capacity for it, so that one group cannot block another.
     pub fn deliver(&self, connection: &Arc<dyn PeerConnection>, class: TrafficClass, message: Message) {
         if message.kind != MessageKind::Request {
             return self.shared.requests.answer(&message);
@@ -66,21 +67,23 @@ impl Inbox {
         let (connection, bytes) = (connection.clone(), message.body.len());
         let incoming = IncomingRequest { connection, class, message, admitted: None };
         if let Err(refused) = self.accept(incoming, bytes) {
-            refused.request.refuse_at_once(refused.reason);
+            refused.request.reject_immediately(refused.reason);
         }
     }
 
     fn accept(&self, mut incoming: IncomingRequest, bytes: usize) -> Result<(), Refused> {
         let endpoint = self.shared.groups.lock().get(&incoming.message.group).cloned();
-        let Some(endpoint) = endpoint else { return Err(incoming.refused("the group is not open here")) };
+        let Some(endpoint) = endpoint else {
+            return Err(incoming.refused("the group is not open on this node"));
+        };
         if endpoint.replica != incoming.message.to {
-            return Err(incoming.refused("it is for another replica"));
+            return Err(incoming.refused("the request is addressed to another replica"));
         }
-        // Votes and heartbeats are small and must get through.
+        // Votes and heartbeats are small and must not be starved, so they bypass the byte budget.
         if incoming.class != TrafficClass::Control {
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
             let Ok(admitted) = self.shared.bytes.clone().try_acquire_many_owned(bytes) else {
-                return Err(incoming.refused("too many bytes of peers are waiting"));
+                return Err(incoming.refused("too many bytes of peer requests are queued"));
             };
             incoming.admitted = Some(admitted);
         }
@@ -91,7 +94,7 @@ impl Inbox {
         &self.shared.transfers
     }
 
-    /// Requests of this host that wait for an answer.
+    /// Returns the number of outgoing requests that are waiting for a response.
     #[cfg(test)]
     pub(crate) fn waiting(&self) -> usize {
         self.shared.requests.waiting()
@@ -110,7 +113,7 @@ impl Inbox {
     }
 }
 
-/// An open group's row in the table. Removed on drop.
+/// An open group's entry in the routing table. Removed on drop.
 pub(crate) struct Registration {
     inbox: Inbox,
     group: GroupId,
@@ -119,7 +122,7 @@ pub(crate) struct Registration {
 
 impl Registration {
     pub(crate) fn remove(&self) {
-        // Only once: after a shutdown the row may already be that of the reopened group.
+        // Remove only once. After a shutdown, the entry may belong to the reopened group.
         if !self.removed.swap(true, Ordering::AcqRel) {
             self.inbox.shared.groups.lock().remove(&self.group);
         }
@@ -132,31 +135,31 @@ impl Drop for Registration {
     }
 }
 
-/// A request with the way back to its sender.
+/// A request and the connection to respond on.
 struct IncomingRequest {
     connection: Arc<dyn PeerConnection>,
     class: TrafficClass,
     message: Message,
-    /// Its share of the host's budget, until it is answered.
+    /// The request's share of the host's byte budget, held until the response is sent.
     admitted: Option<OwnedSemaphorePermit>,
 }
 
-/// A request that is not taken, and the reason for its sender.
+/// A rejected request and the reason to return to its sender.
 struct Refused {
     request: IncomingRequest,
     reason: &'static str,
 }
 
-/// The text of a refusal.
-struct RefusalReason(&'static str);
+/// The reason for a rejection.
+struct RejectionReason(&'static str);
 
 impl IncomingRequest {
     fn refused(self, reason: &'static str) -> Refused {
         Refused { request: self, reason }
     }
 
-    /// Refuses without waiting. A refusal that finds no room is dropped; the sender's deadline tells it.
-    fn refuse_at_once(&self, reason: &'static str) {
+    /// Rejects without waiting. If the connection's queue is full, the rejection is dropped and the sender times out.
+    fn reject_immediately(&self, reason: &'static str) {
         let sent = self.connection.send(self.class, self.reply(MessageKind::Refusal, reason.into()));
         drop(sent.now_or_never());
     }
@@ -171,8 +174,8 @@ impl IncomingRequest {
 
     async fn send(self, kind: MessageKind, body: Bytes) {
         let sent = self.connection.send(self.class, self.reply(kind, body));
-        // A peer that is unreachable by now waits for no answer, and one that takes none has given up.
-        drop(time::timeout(ANSWER_TIMEOUT, sent).await);
+        // Ignore failures. A peer that is unreachable or not reading is no longer waiting for the response.
+        drop(time::timeout(RESPONSE_TIMEOUT, sent).await);
     }
 
     fn reply(&self, kind: MessageKind, body: Bytes) -> Message {

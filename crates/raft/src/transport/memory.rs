@@ -1,4 +1,4 @@
-//! A transport between hosts of one process, with links that can be cut and disturbed. For tests of code above groups.
+//! An in-process transport with fault injection, for testing code that uses groups.
 
 mod link;
 
@@ -28,15 +28,15 @@ pub struct MemoryNetwork {
 #[derive(Default)]
 struct MemoryNodes {
     inboxes: Mutex<BTreeMap<u64, Inbox>>,
-    /// By (from, to).
+    /// Keyed by `(from, to)`.
     links: Mutex<BTreeMap<(u64, u64), Arc<MemoryLink>>>,
-    /// Processes of each node that are dead.
+    /// The number of times that each node has been killed.
     dead: Mutex<BTreeMap<u64, u64>>,
     tasks: TaskTracker,
 }
 
 impl MemoryNetwork {
-    /// The transport of one node's process, for its host.
+    /// Returns a transport for the node's current process.
     #[must_use]
     pub fn transport(&self, node: u64) -> Arc<dyn PeerTransport> {
         Arc::new(NodeTransport { network: self.clone(), node, process: self.shared.process(node) })
@@ -55,14 +55,14 @@ impl MemoryNetwork {
         }
     }
 
-    /// As [`Self::leave`], and nothing that the node's present process still sends reaches anybody: it is dead. Another one
-    /// may take its place at once.
+    /// Simulates killing the node's process. Like [`Self::leave`], but also drops everything that process sends
+    /// afterwards. A new process may join immediately.
     pub fn bury(&self, node: u64) {
         *self.shared.dead.lock().entry(node).or_default() += 1;
         self.leave(node);
     }
 
-    /// Cuts the link between two nodes, in both directions. Its connections break, and sending fails at once.
+    /// Cuts the link between two nodes in both directions. Connections break, and sends fail immediately.
     pub fn cut(&self, a: u64, b: u64) {
         for link in self.both(a, b) {
             link.state.is_cut(true);
@@ -70,19 +70,19 @@ impl MemoryNetwork {
         self.break_link(a, b);
     }
 
-    /// Loses whatever `from` sends to `to`. Neither of them is told.
+    /// Silently drops everything that `from` sends to `to`.
     pub fn cut_one_way(&self, from: u64, to: u64) {
         self.disturb(from, to, LinkFaults { loses_every: 1, ..LinkFaults::default() });
     }
 
-    /// Breaks the connections between two nodes once: what is under way is lost.
+    /// Breaks the connections between two nodes once, losing the messages in flight.
     pub fn break_link(&self, a: u64, b: u64) {
         for link in self.both(a, b) {
             link.state.breaks();
         }
     }
 
-    /// Breaks the connections between two nodes just before the `nth` further message of `class` arrives.
+    /// Breaks the connections between two nodes just before the `nth` next message of `class` arrives.
     pub fn break_link_before(&self, from: u64, to: u64, class: TrafficClass, nth: u64) {
         self.shared.link(from, to).state.break_before(class, nth);
     }
@@ -92,7 +92,7 @@ impl MemoryNetwork {
         self.shared.link(from, to).state.disturb(faults);
     }
 
-    /// Mends all links.
+    /// Restores all links.
     pub fn mend(&self) {
         for link in self.links(|_, _| true) {
             link.state.is_cut(false);
@@ -100,7 +100,7 @@ impl MemoryNetwork {
         }
     }
 
-    /// The messages that passed the link from one node to another so far.
+    /// Returns statistics for the link from one node to another.
     #[must_use]
     pub fn report(&self, from: u64, to: u64) -> LinkReport {
         self.shared.link(from, to).state.report()
@@ -123,12 +123,12 @@ impl MemoryNodes {
         links.entry((from, to)).or_insert_with(new).clone()
     }
 
-    /// The number of the node's present process.
+    /// Returns the number of the node's current process.
     fn process(&self, node: u64) -> u64 {
         self.dead.lock().get(&node).copied().unwrap_or_default()
     }
 
-    /// The link as the present process of `from` uses it.
+    /// Returns a connection owned by the given process of `from`.
     fn connection(self: &Arc<Self>, from: u64, to: u64, process: u64) -> Arc<dyn PeerConnection> {
         Arc::new(ProcessLink { nodes: Arc::downgrade(self), link: self.link(from, to), process })
     }
@@ -146,7 +146,7 @@ impl PeerTransport for NodeTransport {
     }
 }
 
-/// The link of one process, which ends with it.
+/// A connection that stops working when its process is killed.
 struct ProcessLink {
     nodes: Weak<MemoryNodes>,
     link: Arc<MemoryLink>,
@@ -178,7 +178,7 @@ struct MemoryLink {
 }
 
 impl MemoryLink {
-    /// The queues' tasks hold no link, so that they end with it.
+    /// Creates the link. The queue tasks hold no reference to it, so they exit when it is dropped.
     fn new(nodes: &Arc<MemoryNodes>, from: u64, to: u64) -> Self {
         let state = Arc::new(LinkState::default());
         let (arriving, weak) = (state.clone(), Arc::downgrade(nodes));
@@ -190,8 +190,8 @@ impl MemoryLink {
                 return;
             }
             let Some(inbox) = nodes.inboxes.lock().get(&to).cloned() else { return };
-            let way_back = nodes.link(to, from);
-            arriving.arrives(class, &message, &way_back.state);
+            let reverse_link = nodes.link(to, from);
+            arriving.arrives(class, &message, &reverse_link.state);
             let connection = nodes.connection(to, from, nodes.process(to));
             inbox.deliver(&connection, class, message);
         };

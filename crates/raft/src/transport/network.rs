@@ -1,4 +1,4 @@
-//! openraft's network over the connections to peers: one client per replica and class.
+//! Implements openraft's network traits on peer connections, with one client per replica and traffic class.
 
 mod append_stream;
 mod pace;
@@ -21,7 +21,7 @@ use openraft::{
 
 use self::{append_stream::AppendStream, snapshot_transfer::SnapshotTransfer};
 pub(crate) use self::{
-    append_stream::WINDOW_APPENDS_MAX, pace::AppendPace, snapshot_transfer::SNAPSHOT_BYTES_MAX,
+    append_stream::WINDOW_APPENDS_MAX, pace::AppendThrottle, snapshot_transfer::SNAPSHOT_BYTES_MAX,
 };
 use crate::{
     codec::Malformed,
@@ -33,11 +33,11 @@ use crate::{
     },
 };
 
-/// Makes clients for the other replicas of one group.
+/// Creates clients for the other replicas of a group.
 pub(crate) struct Network {
     pub(crate) peers: Arc<Peers>,
     pub(crate) identity: Identity,
-    pub(crate) pace: AppendPace,
+    pub(crate) pace: AppendThrottle,
 }
 
 impl Network {
@@ -63,18 +63,18 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// Speaks to one replica on one class.
+/// Sends requests of one traffic class to one replica.
 pub(crate) struct Client {
     peers: Arc<Peers>,
     peer: Peer,
     class: TrafficClass,
-    pace: AppendPace,
-    /// The transfer that was under way last, to be resumed if the same snapshot is sent again.
+    pace: AppendThrottle,
+    /// The most recent transfer, which is resumed if the same snapshot is sent again.
     transfer: Option<SnapshotTransfer>,
 }
 
 impl Client {
-    /// A unary request of class Control: a vote, a heartbeat, a transfer of leadership.
+    /// Sends a unary `Control` request: a vote, heartbeat or leadership transfer.
     async fn call<T>(
         &self,
         action: RPCTypes,
@@ -99,7 +99,7 @@ fn rpc_error(peer: &Peer, action: RPCTypes, timeout: Duration, error: &PeerError
 impl RaftNetworkV2<Types> for Client {
     type SnapshotData = Bytes;
 
-    /// A heartbeat; entries go through [`Self::stream_append`].
+    /// Sends a heartbeat. Entries go through [`Self::stream_append`].
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
@@ -121,7 +121,8 @@ impl RaftNetworkV2<Types> for Client {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         if self.class == TrafficClass::Control {
-            // A heartbeat is a stream of one request to openraft. It must not wait behind appends, nor break them.
+            // openraft sends a heartbeat as a stream of one request. It must not queue behind appends or replace their
+            // stream.
             return stream_append_sequential(self, input, option);
         }
         let appended = AppendStream::new(self.peer.clone(), self.pace.clone(), input).answers();

@@ -1,7 +1,8 @@
-//! The seam between nodes: messages leave through a [`PeerConnection`] and arrive at the [`Inbox`](crate::Inbox).
+//! The interface between nodes. Messages are sent through a [`PeerConnection`] and arrive at the
+//! [`Inbox`](crate::Inbox).
 //!
-//! There is one connection per peer node, which all groups of a host share. No group owns a stream: a message names its
-//! group, its sender and its addressee, so that a transport may share credit and heartbeats among groups. Bodies are
+//! All groups on a host share one connection per peer node. Groups do not own streams. Instead, each message identifies
+//! its group, sender and recipient, so a transport can share flow control and heartbeats between groups. Bodies are
 //! opaque to the transport.
 
 mod peers;
@@ -20,14 +21,14 @@ pub(crate) use self::{
 };
 use crate::id::{GroupId, ReplicaId};
 
-/// Traffic that must not wait for other traffic of the same peer.
+/// A class of traffic that must not be blocked by other classes to the same peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TrafficClass {
     /// Votes, heartbeats, leadership transfers.
     Control,
     Append,
     Snapshot,
-    /// Requests of clients on their way to the replica that can answer them.
+    /// Client requests that are forwarded to the replica that can serve them.
     Forward,
 }
 
@@ -38,21 +39,21 @@ impl TrafficClass {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MessageKind {
     Request,
-    /// The receiver's answer to the request of the same correlation.
+    /// The response to the request with the same correlation id.
     Answer,
-    /// The receiver did not take the request. The body is the reason, as text.
+    /// The receiver rejected the request. The body is the reason, as text.
     Refusal,
 }
 
-/// One message of a group's replica to another of its replicas.
+/// A message between two replicas of a group.
 #[derive(Clone, Debug)]
 pub struct Message {
     pub group: GroupId,
     pub from: ReplicaId,
-    /// The addressee. The receiver refuses requests for any other replica.
+    /// The recipient. The receiving node rejects requests addressed to a replica that it does not host.
     pub to: ReplicaId,
     pub kind: MessageKind,
-    /// Unique among the requests of a host. An answer carries that of its request.
+    /// Unique among a host's requests. A response carries the id of its request.
     pub correlation: u64,
     /// Opaque; its parts share memory with the log.
     pub body: Payload,
@@ -63,41 +64,41 @@ pub enum PeerError {
     /// Not worth an immediate retry.
     #[error("peer is unreachable: {reason}")]
     Unreachable { reason: String },
-    /// The connection broke while the request was under way.
-    #[error("connection broke before the answer")]
+    /// The connection broke while the request was in flight.
+    #[error("connection broke before the response arrived")]
     Broken,
-    #[error("peer did not answer in time")]
+    #[error("peer did not respond in time")]
     Timeout,
-    /// The receiver did not take the request.
-    #[error("request refused: {reason}")]
+    /// The receiver rejected the request.
+    #[error("request rejected: {reason}")]
     Refused { reason: String },
 }
 
 /// Connects a node with its peers.
 pub trait PeerTransport: Send + Sync + 'static {
-    /// The connection to a node, for all groups of the host. Returns at once; the connection is established, and after a
-    /// break established again, when something is sent.
+    /// Returns the connection to a node, which all groups on the host share. Does not block: the connection is
+    /// established, or re-established, when a message is sent.
     fn connect(&self, node: u64, address: &str) -> Arc<dyn PeerConnection>;
 }
 
-/// Carries messages to one peer node, and takes part in bringing its messages to this node's inbox.
+/// A connection to one peer node. The implementation also delivers the peer's messages to this node's inbox.
 ///
-/// Messages of one class arrive in the order in which they were sent, or not at all. Loss, reordering and duplicates cost
-/// time, but neither safety nor progress. Classes do not wait for each other, and every queue has a limit in count and
-/// bytes.
+/// Messages of one class arrive in order or not at all. Loss, reordering and duplication cause delays, but affect
+/// neither safety nor liveness. Classes do not block each other, and every queue is bounded in both messages and bytes.
 pub trait PeerConnection: Send + Sync + 'static {
-    /// Queues a message; waits while the queue of its class is full. A message whose future was dropped before it was
-    /// ready is not sent.
+    /// Queues a message, waiting while its class's queue is full. If the future is dropped before it completes, the
+    /// message is not sent.
     ///
     /// # Errors
     /// If the peer is known to be unreachable.
     fn send(&self, class: TrafficClass, message: Message) -> BoxFuture<'static, Result<(), PeerError>>;
 
-    /// Number of times that this connection broke. What was under way at a break is lost, answers included.
+    /// Subscribes to the number of times that this connection has broken. A break loses all requests and responses in
+    /// flight.
     fn breaks(&self) -> watch::Receiver<u64>;
 }
 
-/// The transport of a node without peers: every request is answered as unreachable.
+/// The transport for a single-node deployment. Every request fails as unreachable.
 pub struct NoPeers;
 
 impl PeerTransport for NoPeers {

@@ -1,5 +1,4 @@
-//! The requests of one replica to others of its group, outside of openraft: reads that have to be linearizable, and what
-//! the owner of the group forwards.
+//! Requests between replicas that do not go through openraft: linearizable reads and forwarded requests.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -24,25 +23,26 @@ use crate::{
     },
 };
 
-/// A replica that runs answers sooner.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for checking whether another replica is running.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct PeerCalls {
     pub(crate) identity: Identity,
     pub(crate) raft: openraft::Raft<Types, Adapter>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) leadership: Leadership,
-    /// Requests of other replicas for the owner of the group.
+    /// Incoming requests for the group's owner.
     pub(crate) forwarded: ForwardedQueue,
     pub(crate) reads: ReadIndexRounds,
-    /// The replica that was spoken to last, kept so that the connection to its node stays open.
+    /// The most recently used peer, held so that the connection to its node stays open.
     pub(crate) last_peer: Mutex<Option<Peer>>,
 }
 
 impl PeerCalls {
     /// See [`Group::ensure_linearizable`](crate::Group::ensure_linearizable).
     pub(crate) async fn ensure_linearizable(&self) -> Result<(), PeerError> {
-        // A valid lease is not enough: the proposers of a run are answered before the machine has published it.
+        // A valid lease is not enough, because proposers get their replies before the state machine publishes.
+        // `read_index` waits for that.
         if self.leadership.read_index().is_some() || planted(Bug::ReadUnconfirmed) {
             return Ok(());
         }
@@ -57,8 +57,8 @@ impl PeerCalls {
         let others = voters.iter().filter(|voter| **voter != self.identity.replica);
         let answers = others.map(async |voter| {
             let Ok(peer) = self.peer(*voter) else { return false };
-            let answer = peer.call(TrafficClass::Control, rpc::encode_read_index(), ANSWER_TIMEOUT).await;
-            // Only a leader has an answer to this question. A refusal shows as well that the replica runs.
+            let answer = peer.call(TrafficClass::Control, rpc::encode_read_index(), RESPONSE_TIMEOUT).await;
+            // Followers reject ReadIndex requests, but a rejection also proves that the replica is running.
             matches!(answer, Ok(_) | Err(PeerError::Refused { .. }))
         });
         join_all(answers).await.into_iter().all(|answered| answered)
@@ -73,14 +73,14 @@ impl PeerCalls {
         self.peer(to)?.send(TrafficClass::Forward, request).await.map(ForwardedResponse)
     }
 
-    /// Another replica of the group, at the address that the membership names.
+    /// Returns a handle for another replica, using its address from the membership.
     fn peer(&self, to: ReplicaId) -> Result<Peer, PeerError> {
         let address = {
             let metrics = self.raft.server_metrics();
             let metrics = metrics.borrow_watched();
             metrics.membership_config.membership().get_node(&to.0).cloned()
         };
-        let unknown = || PeerError::Unreachable { reason: format!("replica {to} is no member") };
+        let unknown = || PeerError::Unreachable { reason: format!("replica {to} is not a member") };
         let peer = self.peers.peer(self.identity, to, &address.ok_or_else(unknown)?);
         *self.last_peer.lock() = Some(peer.clone());
         Ok(peer)

@@ -1,7 +1,6 @@
-//! The encoding of Raft messages between replicas: one version byte, one kind byte, then fields in order.
+//! The wire format of Raft messages: a version byte, a kind byte, then the fields in order.
 //!
-//! An entry's payload travels as the parts it has in the log, and is a slice of the message on the other
-//! side.
+//! Entry payloads are not copied. The sender passes the log's buffers, and the receiver slices the message.
 
 mod chunk;
 
@@ -15,7 +14,7 @@ use openraft::{
     },
 };
 
-pub(crate) use self::chunk::{Chunk, ChunkAnswer, SnapshotHeader};
+pub(crate) use self::chunk::{Chunk, ChunkResponse, SnapshotHeader};
 use crate::{
     codec::{self, Malformed},
     engine::entry::{Entry, EntryPayload, Types, encoding},
@@ -32,36 +31,36 @@ const TRANSFER_LEADER: u8 = 5;
 const APPEND: u8 = 6;
 const READ_INDEX: u8 = 7;
 
-/// Names a run of requests that belong together: an append stream, a snapshot transfer. Never repeats, not even after a
-/// restart of the host.
+/// Identifies a sequence of related requests, such as an append stream or snapshot transfer. Unique across restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SequenceId {
-    /// Drawn at random when the host starts.
+    /// Chosen at random when the host starts.
     pub(crate) session: u64,
     pub(crate) number: u64,
 }
 
 impl SequenceId {
-    /// A later run of the same sender, as far as the receiver can tell: a restarted host begins a session of its own.
+    /// Returns true if this sequence supersedes `other`. A different session is assumed to mean that the sender
+    /// restarted.
     pub(crate) fn replaces(self, other: Self) -> bool {
         self.session != other.session || self.number > other.number
     }
 }
 
-/// A message as the receiver sees it.
+/// A decoded request.
 pub(crate) enum Request {
-    /// An append without entries, outside of every stream.
+    /// An empty append that is not part of a stream.
     Heartbeat(AppendEntriesRequest<Types>),
     Append(StreamedAppend),
     Vote(VoteRequest<Types>),
     PreVote(VoteRequest<Types>),
     SnapshotChunk(Chunk),
     TransferLeader(TransferLeaderRequest<Types>),
-    /// Asks the leader for the last entry that it has applied.
+    /// Requests the leader's applied index.
     ReadIndex,
 }
 
-/// An append with its place in an append stream.
+/// An append and its position in an append stream.
 pub(crate) struct StreamedAppend {
     pub(crate) stream: SequenceId,
     /// 0 for the first append of the stream.
@@ -121,12 +120,12 @@ fn put_append(mut head: Vec<u8>, request: AppendEntriesRequest<Types>) -> Payloa
 fn put_entry(parts: &mut Vec<Bytes>, entry: Entry) {
     let mut head = Vec::with_capacity(64);
     encoding::put_log_id(&mut head, &entry.log_id());
-    head.put_u64_le(entry.base_offset.expect("an entry is sent as the leader's log has it"));
+    head.put_u64_le(entry.base_offset.expect("replicated entries have a base offset"));
     let frame = entry.into_new_frame();
     head.put_u8(frame.kind);
     head.put_u32_le(frame.count);
     head.put_u64_le(frame.time_ms);
-    head.put_u32_le(u32::try_from(frame.payload.len()).expect("the log refuses payloads of 4 GiB"));
+    head.put_u32_le(u32::try_from(frame.payload.len()).expect("the log rejects payloads of 4 GiB or more"));
     let mut checksum = crc32fast::Hasher::new();
     checksum.update(&head);
     frame.payload.parts().iter().for_each(|part| checksum.update(part));
@@ -161,7 +160,7 @@ fn take_entry(from: &mut Bytes) -> Result<Entry, Malformed> {
     checksum.update(&head);
     checksum.update(&body);
     if checksum.finalize() != sent {
-        return Err(Malformed("entry: its checksum differs from the sender's"));
+        return Err(Malformed("entry: checksum mismatch"));
     }
     let payload = match kind {
         KIND_BLANK => EntryPayload::Blank,
@@ -214,9 +213,9 @@ pub(crate) fn encode_index(index: u64) -> Bytes {
 }
 
 pub(crate) fn decode_index(mut from: Bytes) -> Result<u64, Malformed> {
-    codec::expect_version(&mut from, VERSION, "answer version")?;
+    codec::expect_version(&mut from, VERSION, "response version")?;
     let index = codec::take_u64(&mut from)?;
-    codec::finish(from, "answer")?;
+    codec::finish(from, "response")?;
     Ok(index)
 }
 
@@ -238,19 +237,19 @@ pub(crate) fn encode_appended(response: &AppendEntriesResponse<Types>) -> Bytes 
 }
 
 pub(crate) fn decode_appended(mut from: Bytes) -> Result<AppendEntriesResponse<Types>, Malformed> {
-    codec::expect_version(&mut from, VERSION, "answer version")?;
+    codec::expect_version(&mut from, VERSION, "response version")?;
     let response = match codec::take_u8(&mut from)? {
         0 => AppendEntriesResponse::Success,
         1 => AppendEntriesResponse::PartialSuccess(encoding::take_log_id_option(&mut from)?),
         2 => AppendEntriesResponse::Conflict,
         3 => AppendEntriesResponse::HigherVote(encoding::take_vote(&mut from)?),
-        _ => return Err(Malformed("answer kind")),
+        _ => return Err(Malformed("response kind")),
     };
-    codec::finish(from, "answer")?;
+    codec::finish(from, "response")?;
     Ok(response)
 }
 
-/// The answer to one append of a stream.
+/// Encodes the response to one append in a stream.
 pub(crate) fn encode_stream_appended(result: &StreamAppendResult<Types>) -> Bytes {
     let mut out = vec![VERSION];
     match result {
@@ -271,14 +270,14 @@ pub(crate) fn encode_stream_appended(result: &StreamAppendResult<Types>) -> Byte
 }
 
 pub(crate) fn decode_stream_appended(mut from: Bytes) -> Result<StreamAppendResult<Types>, Malformed> {
-    codec::expect_version(&mut from, VERSION, "answer version")?;
+    codec::expect_version(&mut from, VERSION, "response version")?;
     let result = match codec::take_u8(&mut from)? {
         0 => Ok(encoding::take_log_id_option(&mut from)?),
         1 => Err(StreamAppendError::Conflict(encoding::take_log_id(&mut from)?)),
         2 => Err(StreamAppendError::HigherVote(encoding::take_vote(&mut from)?)),
-        _ => return Err(Malformed("answer kind")),
+        _ => return Err(Malformed("response kind")),
     };
-    codec::finish(from, "answer")?;
+    codec::finish(from, "response")?;
     Ok(result)
 }
 
@@ -300,11 +299,11 @@ pub(crate) fn encode_voted(response: &VoteResponse<Types>) -> Bytes {
 }
 
 pub(crate) fn decode_voted(mut from: Bytes) -> Result<VoteResponse<Types>, Malformed> {
-    codec::expect_version(&mut from, VERSION, "answer version")?;
+    codec::expect_version(&mut from, VERSION, "response version")?;
     let vote = encoding::take_vote(&mut from)?;
     let granted = codec::take_bool(&mut from)?;
     let last_log_id = encoding::take_log_id_option(&mut from)?;
-    codec::finish(from, "answer")?;
+    codec::finish(from, "response")?;
     Ok(VoteResponse::new(vote, last_log_id, granted))
 }
 
@@ -327,7 +326,7 @@ pub(crate) fn encode_transferred(response: &TransferLeaderResponse<Types>) -> By
 }
 
 pub(crate) fn decode_transferred(mut from: Bytes) -> Result<TransferLeaderResponse<Types>, Malformed> {
-    codec::expect_version(&mut from, VERSION, "answer version")?;
+    codec::expect_version(&mut from, VERSION, "response version")?;
     let response = match codec::take_u8(&mut from)? {
         0 => Ok(()),
         1 => Err(TransferLeaderError::VoteChanged {
@@ -338,13 +337,13 @@ pub(crate) fn decode_transferred(mut from: Bytes) -> Result<TransferLeaderRespon
             expected: encoding::take_log_id_option(&mut from)?,
             actual: encoding::take_log_id_option(&mut from)?,
         }),
-        _ => return Err(Malformed("answer kind")),
+        _ => return Err(Malformed("response kind")),
     };
-    codec::finish(from, "answer")?;
+    codec::finish(from, "response")?;
     Ok(response)
 }
 
-/// The message in one piece, as it is on a wire.
+/// Returns the body as one contiguous buffer, copying only if it has several parts.
 pub(crate) fn joined(body: &Payload) -> Bytes {
     if let [whole] = body.parts() {
         return whole.clone();

@@ -1,7 +1,8 @@
-//! The pace at which this node fills learners, so that a new replica does not take the disks and the network from producers.
+//! Limits the rate at which learners catch up, so that a new replica does not starve producers of disk and network
+//! bandwidth.
 //!
-//! Voters are never held back: a commit may wait for them. Their bytes are granted to learners on top of the rate, so a learner
-//! gains on its leader however fast the log grows.
+//! Voters are never throttled, because commits depend on them. Bytes sent to voters are credited to learners on top of
+//! the configured rate, so a learner catches up however fast the log grows.
 
 use std::{num::NonZeroU64, time::Duration};
 
@@ -11,7 +12,7 @@ use tokio::time::Instant;
 /// Shared by all groups of a node.
 pub(crate) struct LearnerThrottle {
     bytes_per_second: NonZeroU64,
-    /// Time of the next append to a learner.
+    /// The earliest time for the next append to a learner.
     next_at: Mutex<Instant>,
 }
 
@@ -20,7 +21,7 @@ impl LearnerThrottle {
         Self { bytes_per_second, next_at: Mutex::new(Instant::now()) }
     }
 
-    /// The time at which an append to a learner may leave.
+    /// Reserves bandwidth for an append to a learner and returns when it may be sent.
     pub(crate) fn reserve(&self, bytes: usize, now: Instant) -> Instant {
         let mut next_at = self.next_at.lock();
         let turn = now.max(*next_at);
@@ -28,7 +29,7 @@ impl LearnerThrottle {
         turn
     }
 
-    /// Takes note of an append to a voter.
+    /// Credits learners with the bytes of an append to a voter.
     pub(crate) fn grant(&self, bytes: usize, now: Instant) {
         let mut next_at = self.next_at.lock();
         *next_at = now + next_at.saturating_duration_since(now).saturating_sub(self.time_of(bytes));
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn learners_get_the_rate_and_the_bytes_of_voters_but_save_nothing_up() {
+    fn learners_get_the_rate_plus_voter_bytes_without_accumulating_credit() {
         let throttle = LearnerThrottle::new(NonZeroU64::new(1000).unwrap());
         let now = Instant::now();
         let wait_ms = |bytes| (throttle.reserve(bytes, now) - now).as_millis();

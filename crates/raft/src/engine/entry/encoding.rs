@@ -1,4 +1,4 @@
-//! Encodings of votes, log ids and memberships, as they are stored and sent.
+//! The disk and wire encoding of votes, log ids and memberships.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::codec::{self, Malformed};
 const VOTE_VERSION: u8 = 1;
 const MEMBERSHIP_VERSION: u8 = 1;
 
-/// The stored form of a vote: 18 bytes.
+/// Encodes a vote for storage, in 18 bytes.
 pub(crate) fn encode_vote(vote: &Vote) -> Vec<u8> {
     let mut out = vec![VOTE_VERSION];
     put_vote(&mut out, vote);
@@ -24,7 +24,7 @@ pub(crate) fn decode_vote(mut from: &[u8]) -> Result<Vote, Malformed> {
     Ok(vote)
 }
 
-/// The stored form of a membership: the payload of a membership entry.
+/// Encodes a membership as the payload of a membership entry.
 pub(crate) fn encode_membership(membership: &Membership) -> Vec<u8> {
     let mut out = vec![MEMBERSHIP_VERSION];
     put_membership(&mut out, membership);

@@ -28,7 +28,7 @@ fn anchored() -> Checkpoint {
 }
 
 #[test]
-fn a_stored_checkpoint_keeps_its_bytes() {
+fn checkpoint_encoding_is_stable() {
     let checkpoint = Checkpoint { memberships: vec![], ..anchored() };
     let golden = concat!(
         "0100",                                               // version, installed
@@ -45,7 +45,7 @@ fn a_stored_checkpoint_keeps_its_bytes() {
 }
 
 #[test]
-fn an_anchored_snapshot_stands_at_the_anchor_with_the_membership_of_then() {
+fn anchored_snapshot_uses_the_anchor_position_and_its_membership() {
     let snapshot = anchored().to_snapshot().unwrap();
     assert_eq!(snapshot.meta.last_log_id, Some(log_id(1, 4)));
     assert_eq!(snapshot.meta.last_membership, stored(0, &[1]));
@@ -58,14 +58,14 @@ fn nothing_trimmed_means_no_snapshot() {
 }
 
 #[test]
-fn without_an_anchor_a_snapshot_stands_at_the_applied_entry() {
+fn unanchored_snapshot_uses_the_applied_position() {
     let snapshot = Checkpoint { anchor: None, ..anchored() }.to_snapshot().unwrap();
     assert_eq!(snapshot.meta.last_log_id, Some(log_id(2, 9)));
     assert_eq!(snapshot.meta.last_membership, stored(6, &[1, 2]));
 }
 
 #[test]
-fn who_installs_a_snapshot_starts_at_its_base_and_changes_all_only_above_its_state() {
+fn installed_snapshot_replays_from_its_base_to_its_state_index() {
     let base = log_id(1, 4);
     let sent = Checkpoint::decode(anchored().to_snapshot().unwrap().snapshot).unwrap();
     let installed = sent.rebased(base, stored(0, &[1])).unwrap();
@@ -77,12 +77,12 @@ fn who_installs_a_snapshot_starts_at_its_base_and_changes_all_only_above_its_sta
 }
 
 #[test]
-fn a_snapshot_whose_header_names_another_base_is_refused() {
+fn snapshot_with_mismatched_base_is_rejected() {
     assert!(anchored().rebased(log_id(1, 5), stored(0, &[1])).is_err());
 }
 
 #[test]
-fn a_cut_checkpoint_is_never_taken_for_whole() {
+fn truncated_checkpoint_is_rejected() {
     let bytes = anchored().encode();
     for end in 0..bytes.len() - anchored().machine.len() {
         assert!(Checkpoint::decode(Bytes::copy_from_slice(&bytes[..end])).is_err(), "cut at {end}");

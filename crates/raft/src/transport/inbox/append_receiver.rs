@@ -1,4 +1,4 @@
-//! The receiving side of append streams: one task per sender feeds openraft and answers in order.
+//! Receives append streams. One task per sender passes requests to openraft and responds in order.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -25,31 +25,31 @@ use crate::{
     },
 };
 
-/// A sender that is silent for so long has no stream any more. Its next append begins a task anew.
+/// The task exits after being idle for this long. The sender's next append starts a new one.
 const IDLE: Duration = Duration::from_secs(60);
 
-type EngineAnswer = Result<StreamAppendResult<Types>, Fatal<Types>>;
+type EngineResponse = Result<StreamAppendResult<Types>, Fatal<Types>>;
 
-/// Takes the appends of one sender.
+/// Processes the appends from one sender.
 pub(super) struct AppendReceiver {
     raft: openraft::Raft<Types, Adapter>,
     queue: mpsc::Receiver<IncomingRequest>,
     current: Option<ReceivedStream>,
 }
 
-/// A stream as the receiver follows it.
+/// The receiver's state for one stream.
 struct ReceivedStream {
     id: SequenceId,
     next_number: u64,
-    /// None after a gap, or when openraft has refused an append: nothing more of this stream is taken.
+    /// `None` after a gap or after openraft rejects an append. The rest of the stream is then rejected.
     requests: Option<mpsc::Sender<AppendEntriesRequest<Types>>>,
-    answers: BoxStream<'static, EngineAnswer>,
-    /// In the order in which openraft answers.
+    answers: BoxStream<'static, EngineResponse>,
+    /// Requests awaiting a response from openraft, oldest first.
     unanswered: VecDeque<IncomingRequest>,
 }
 
 enum ReceiverStep {
-    Answer(Option<EngineAnswer>),
+    Answer(Option<EngineResponse>),
     Request(IncomingRequest),
 }
 
@@ -70,7 +70,7 @@ impl AppendReceiver {
         }
     }
 
-    /// None when the sender is silent, or the replica was closed.
+    /// Waits for the next event. Returns `None` if the sender is idle or the replica has closed.
     async fn step(&mut self) -> Option<ReceiverStep> {
         let Self { queue, current, .. } = self;
         let waiting = current.as_mut().filter(|stream| !stream.unanswered.is_empty());
@@ -81,7 +81,7 @@ impl AppendReceiver {
             }
         };
         tokio::select! {
-            // Answers first: a sender with a full window waits for them.
+            // Prefer responses, because a sender with a full window is blocked on them.
             biased;
             answer = answer => Some(ReceiverStep::Answer(answer)),
             request = time::timeout(IDLE, queue.recv()) => request.ok().flatten().map(ReceiverStep::Request),
@@ -91,19 +91,19 @@ impl AppendReceiver {
     async fn take(&mut self, request: IncomingRequest) {
         let append = match Request::decode(rpc::joined(&request.message.body)) {
             Ok(Request::Append(append)) => append,
-            Ok(_) => return request.refuse("it belongs to another traffic class").await,
+            Ok(_) => return request.refuse("wrong traffic class for this request").await,
             Err(malformed) => {
                 let from = request.message.from;
-                tracing::error!(%from, reason = malformed.0, "refused an append that arrived damaged");
+                tracing::error!(%from, reason = malformed.0, "rejected a corrupt append request");
                 return request.refuse(malformed.0).await;
             }
         };
         let is_known = |stream: &ReceivedStream| !append.stream.replaces(stream.id);
         if !self.current.as_ref().is_some_and(is_known) {
-            // The sender has given up all that is not answered of its former stream.
+            // The sender has abandoned all outstanding requests from its previous stream.
             self.current = Some(ReceivedStream::begin(&self.raft, append.stream));
         }
-        let stream = self.current.as_mut().expect("it was begun above");
+        let stream = self.current.as_mut().expect("the stream was started above");
         stream.take(request, append).await;
     }
 }
@@ -122,22 +122,24 @@ impl ReceivedStream {
     async fn take(&mut self, request: IncomingRequest, append: StreamedAppend) {
         let StreamedAppend { stream, number, request: entries } = append;
         if stream != self.id || number < self.next_number {
-            // A repeat, or a rest of a stream that its sender has given up: the first of its kind was answered or will be.
+            // Ignore duplicates, whose originals get the response, and leftovers from an abandoned stream.
             return;
         }
-        let Some(requests) = &self.requests else { return request.refuse("its stream has ended").await };
+        let Some(requests) = &self.requests else {
+            return request.refuse("the append stream has ended").await;
+        };
         if number > self.next_number {
-            // An append was lost on the way. openraft would call those behind it a conflict and look for the follower's
-            // end anew; the sender learns sooner from this.
+            // An append was lost. openraft would report the later ones as conflicts and make the leader probe for the
+            // match index. Rejecting the stream recovers faster.
             self.requests = None;
-            return request.refuse("an append before it is missing").await;
+            return request.refuse("an earlier append is missing").await;
         }
         if self.unanswered.len() == WINDOW_APPENDS_MAX {
             self.requests = None;
-            return request.refuse("its sender exceeds the window").await;
+            return request.refuse("the sender exceeded the append window").await;
         }
-        answer_if_planted(&request, &entries).await;
-        // At most a window is unanswered, and the queue has room for one.
+        ack_if_planted(&request, &entries).await;
+        // The queue holds a full window, so this fails only if it is closed.
         if requests.try_send(entries).is_err() {
             self.requests = None;
             return request.refuse("the group has stopped").await;
@@ -146,10 +148,10 @@ impl ReceivedStream {
         self.unanswered.push_back(request);
     }
 
-    async fn answer(&mut self, answer: Option<EngineAnswer>) {
-        let request = self.unanswered.pop_front().expect("openraft answers what it was asked");
+    async fn answer(&mut self, answer: Option<EngineResponse>) {
+        let request = self.unanswered.pop_front().expect("every openraft response has a pending request");
         let Some(Ok(result)) = answer else {
-            // There are no more answers, and openraft's stream must not be asked for one.
+            // openraft's stream has ended and must not be polled again.
             self.requests = None;
             for request in std::iter::once(request).chain(self.unanswered.drain(..)) {
                 request.refuse("the group has stopped").await;
@@ -157,7 +159,7 @@ impl ReceivedStream {
             return;
         };
         if result.is_err() {
-            // openraft answers nothing behind a conflict, and the sender waits for nothing.
+            // openraft sends no responses after a conflict, and the sender does not expect any.
             self.requests = None;
             self.unanswered.clear();
         }
@@ -165,8 +167,8 @@ impl ReceivedStream {
     }
 }
 
-/// Nothing, unless [`Bug::AckOfUnstored`] is planted. The engine's own answer comes second then, and counts for nothing.
-async fn answer_if_planted(request: &IncomingRequest, append: &AppendEntriesRequest<Types>) {
+/// Acknowledges prematurely if [`Bug::AckOfUnstored`] is planted. The sender then ignores the engine's real response.
+async fn ack_if_planted(request: &IncomingRequest, append: &AppendEntriesRequest<Types>) {
     if planted(Bug::AckOfUnstored)
         && let Some(last) = append.entries.last()
     {
@@ -191,7 +193,7 @@ mod tests {
         transport::peer::{Message, MessageKind, PeerConnection, PeerError, TrafficClass},
     };
 
-    /// Remembers the kinds of what it was to send.
+    /// Records the kinds of the messages sent.
     #[derive(Default)]
     struct Sent(Mutex<Vec<MessageKind>>);
 
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn group_that_stops_refuses_every_append_under_way() {
+    async fn stopping_group_rejects_all_inflight_appends() {
         let sent = Arc::new(Sent::default());
         let request = |correlation| IncomingRequest {
             connection: sent.clone(),
@@ -222,8 +224,8 @@ mod tests {
             },
             admitted: None,
         };
-        // As openraft's: it must not be polled again after its end.
-        let answers = stream::unfold((), |()| async { None::<(EngineAnswer, ())> });
+        // Like openraft's stream, this one must not be polled after it ends.
+        let answers = stream::unfold((), |()| async { None::<(EngineResponse, ())> });
         let mut stream = ReceivedStream {
             id: SequenceId { session: 1, number: 1 },
             next_number: 3,

@@ -1,4 +1,4 @@
-//! One open replica as the receiver of its peers' requests.
+//! Handles peer requests for one open replica.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +16,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    ForwardedRequest, IncomingRequest, RefusalReason, Refused, append_receiver::AppendReceiver,
+    ForwardedRequest, IncomingRequest, Refused, RejectionReason, append_receiver::AppendReceiver,
     snapshot_receiver::SnapshotReceiver,
 };
 use crate::{
@@ -31,18 +31,18 @@ use crate::{
     },
 };
 
-/// Votes and heartbeats in work at once; each of the few peers has one or two under way.
+/// Maximum number of concurrent control requests. Each peer normally has one or two in flight.
 const CONTROL_REQUESTS_MAX: usize = 32;
-/// Replicas that a replica listens to at once: all that a membership has, with some that left.
+/// Maximum number of concurrent senders. This is enough for all members and some former ones.
 const SENDERS_MAX: usize = 16;
 /// A stream and its successor may overlap.
 const APPEND_QUEUE_MAX: usize = 2 * WINDOW_APPENDS_MAX;
-/// A chunk is answered before the next; the others are repeats.
+/// Each chunk is acknowledged before the next is sent, so any others in the queue are duplicates.
 const CHUNK_QUEUE_MAX: usize = 4;
 
 type Receivers = BTreeMap<(ReplicaId, TrafficClass), mpsc::Sender<IncomingRequest>>;
 
-/// Where requests go that the owner of the group answers. Empty until the owner takes them.
+/// The queue of requests for the group's owner. Unset until the owner starts receiving.
 pub(crate) type ForwardedQueue = Arc<OnceLock<mpsc::Sender<ForwardedRequest>>>;
 
 #[derive(Clone)]
@@ -50,19 +50,19 @@ pub(crate) struct Endpoint {
     pub(super) replica: ReplicaId,
     parts: EndpointParts,
     control: Arc<Semaphore>,
-    /// The tasks that take the appends and the snapshots of one sender each.
+    /// The queues of the per-sender tasks for appends and snapshots.
     receivers: Arc<Mutex<Receivers>>,
 }
 
-/// The parts of a replica that answer its peers, and the tasks in which they do.
+/// The parts of a replica that are needed to serve peer requests.
 #[derive(Clone)]
 pub(crate) struct EndpointParts {
     pub(crate) raft: openraft::Raft<Types, Adapter>,
-    /// Until then no vote is granted: a leader may count on a lease that this replica granted before its restart and
-    /// has forgotten since.
-    pub(crate) silent_until: Option<Instant>,
+    /// No votes are granted before this time, because a leader may be relying on a lease that this replica granted
+    /// before it restarted.
+    pub(crate) no_votes_until: Option<Instant>,
     /// Arrival of the last heartbeat that this replica accepted.
-    pub(crate) heard: watch::Sender<Option<Instant>>,
+    pub(crate) last_heartbeat: watch::Sender<Option<Instant>>,
     pub(crate) leadership: Leadership,
     pub(crate) forwarded: ForwardedQueue,
     pub(crate) transfers: Arc<Semaphore>,
@@ -76,7 +76,7 @@ impl Endpoint {
         Self { replica, parts, control, receivers: Arc::default() }
     }
 
-    /// Hands a request to the task that takes it. Never waits.
+    /// Dispatches a request to the appropriate task. Never waits.
     pub(super) fn accept(&self, request: IncomingRequest) -> Result<(), Refused> {
         match request.class {
             TrafficClass::Control => self.accept_control(request),
@@ -99,10 +99,10 @@ impl Endpoint {
         })
     }
 
-    /// A vote waits for the disk, so each request has a task of its own.
+    /// Spawns a task per request, because a vote has to wait for the disk.
     fn accept_control(&self, request: IncomingRequest) -> Result<(), Refused> {
         let Ok(permit) = self.control.clone().try_acquire_owned() else {
-            return Err(request.refused("too many votes and heartbeats are in work"));
+            return Err(request.refused("too many votes and heartbeats are in progress"));
         };
         let (endpoint, stop) = (self.clone(), self.parts.stop.clone());
         self.parts.tasks.spawn(async move {
@@ -118,21 +118,21 @@ impl Endpoint {
         Ok(())
     }
 
-    async fn handle_control(&self, body: Bytes) -> Result<Bytes, RefusalReason> {
-        let request = Request::decode(body).map_err(|malformed| RefusalReason(malformed.0))?;
+    async fn handle_control(&self, body: Bytes) -> Result<Bytes, RejectionReason> {
+        let request = Request::decode(body).map_err(|malformed| RejectionReason(malformed.0))?;
         let raft = &self.parts.raft;
         let answer = match request {
             Request::Heartbeat(heartbeat) => {
-                // Before the engine grants its lease, so that its clock runs again before the lease ends.
+                // Take the time before the engine grants the lease, so that the tick resumes before the lease expires.
                 let arrived = Instant::now();
                 let answer = raft.append_entries(heartbeat).await;
                 if matches!(answer, Ok(AppendEntriesResponse::Success)) {
-                    self.parts.heard.send_replace(Some(arrived));
+                    self.parts.last_heartbeat.send_replace(Some(arrived));
                 }
                 answer.map(|r| rpc::encode_appended(&r))
             }
-            Request::Vote(_) | Request::PreVote(_) if self.owes_silence().await => {
-                return Err(RefusalReason("it started less than a leader's lease ago"));
+            Request::Vote(_) | Request::PreVote(_) if self.must_withhold_vote().await => {
+                return Err(RejectionReason("the replica restarted less than one leader lease ago"));
             }
             Request::Vote(vote) => raft.vote(vote).await.map(|r| rpc::encode_voted(&r)),
             Request::PreVote(vote) => raft.pre_vote(vote).await.map(|r| rpc::encode_voted(&r)),
@@ -142,29 +142,31 @@ impl Endpoint {
             }
             Request::ReadIndex => {
                 let index = self.parts.leadership.read_index();
-                return index.map(rpc::encode_index).ok_or(RefusalReason("it does not lead"));
+                return index.map(rpc::encode_index).ok_or(RejectionReason("the replica is not the leader"));
             }
             Request::Append(_) | Request::SnapshotChunk(_) => {
-                return Err(RefusalReason("it belongs to another traffic class"));
+                return Err(RejectionReason("wrong traffic class for this request"));
             }
         };
         answer.map_err(|_| STOPPED)
     }
 
-    /// Appends and chunks of one sender go through one task each, in the order of their arrival.
+    /// Queues an append or snapshot chunk for its sender's task, which preserves arrival order.
     fn accept_in_order(&self, request: IncomingRequest) -> Result<(), Refused> {
         let sender = (request.message.from, request.class);
         let mut receivers = self.receivers.lock();
         receivers.retain(|_, queue| !queue.is_closed());
         if !receivers.contains_key(&sender) {
             if receivers.len() == SENDERS_MAX {
-                return Err(request.refused("too many replicas send"));
+                return Err(request.refused("too many concurrent senders"));
             }
             receivers.insert(sender, self.start_receiver(request.class));
         }
         receivers[&sender].try_send(request).map_err(|refused| match refused {
             mpsc::error::TrySendError::Full(request) => request.refused("too many requests are waiting"),
-            mpsc::error::TrySendError::Closed(request) => request.refused("its receiver has just ended"),
+            mpsc::error::TrySendError::Closed(request) => {
+                request.refused("the receiver task has just exited")
+            }
         })
     }
 
@@ -182,8 +184,8 @@ impl Endpoint {
         sender
     }
 
-    async fn owes_silence(&self) -> bool {
-        let is_over = self.parts.silent_until.is_none_or(|until| until <= Instant::now());
+    async fn must_withhold_vote(&self) -> bool {
+        let is_over = self.parts.no_votes_until.is_none_or(|until| until <= Instant::now());
         if is_over || planted(Bug::VoteDuringLease) {
             return false;
         }
@@ -197,4 +199,4 @@ impl Endpoint {
     }
 }
 
-const STOPPED: RefusalReason = RefusalReason("the group has stopped");
+const STOPPED: RejectionReason = RejectionReason("the group has stopped");

@@ -1,11 +1,11 @@
-//! Requests that other replicas forward to this one, for the owner of the group to answer.
+//! Requests that other replicas forward to the owner of this one.
 
 use bytes::Bytes;
 
 use super::IncomingRequest;
 use crate::{id::ReplicaId, transport::rpc};
 
-/// A request that another replica has forwarded. Dropped without an answer, the sender waits until it gives up.
+/// A request forwarded by another replica. If it is dropped without a response, the sender times out.
 pub struct ForwardedRequest {
     pub(super) request: IncomingRequest,
 }
@@ -22,7 +22,7 @@ impl ForwardedRequest {
         rpc::joined(&self.request.message.body)
     }
 
-    /// Tells the sender that nothing was done.
+    /// Rejects the request, which indicates to the sender that it had no effect.
     pub async fn refuse(self, reason: &'static str) {
         self.request.refuse(reason).await;
     }

@@ -1,4 +1,4 @@
-//! The receiving side of snapshots: one task per sender collects chunks, and installs when the last is there.
+//! Receives snapshots. One task per sender collects the chunks and installs the snapshot once it is complete.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,30 +8,30 @@ use tokio::{
     time,
 };
 
-use super::{IncomingRequest, RefusalReason};
+use super::{IncomingRequest, RejectionReason};
 use crate::{
     engine::entry::{Snapshot, Types, Vote},
     storage::apply::Adapter,
     transport::{
         network::SNAPSHOT_BYTES_MAX,
-        rpc::{self, Chunk, ChunkAnswer, Request, SequenceId, SnapshotHeader},
+        rpc::{self, Chunk, ChunkResponse, Request, SequenceId, SnapshotHeader},
     },
 };
 
-/// A transfer whose sender is silent for so long is dropped with what it holds.
+/// A partial transfer is discarded after being idle for this long.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// Takes the snapshots of one sender.
+/// Processes the snapshots from one sender.
 pub(super) struct SnapshotReceiver {
     raft: openraft::Raft<Types, Adapter>,
     queue: mpsc::Receiver<IncomingRequest>,
     transfers: Arc<Semaphore>,
     current: Option<ReceivedSnapshot>,
-    /// The last one that was installed, whose chunks may be repeated.
+    /// The last installed transfer, remembered in order to recognize duplicate chunks.
     installed: Option<(SequenceId, Vote)>,
 }
 
-/// A snapshot that is on its way. Nothing of it has an effect before it is complete.
+/// A partially received snapshot. It has no effect until it is complete.
 struct ReceivedSnapshot {
     header: SnapshotHeader,
     data: BytesMut,
@@ -52,7 +52,7 @@ impl SnapshotReceiver {
             let chunk = match Request::decode(rpc::joined(&request.message.body)) {
                 Ok(Request::SnapshotChunk(chunk)) => chunk,
                 Ok(_) => {
-                    request.refuse("it belongs to another traffic class").await;
+                    request.refuse("wrong traffic class for this request").await;
                     continue;
                 }
                 Err(malformed) => {
@@ -67,63 +67,63 @@ impl SnapshotReceiver {
         }
     }
 
-    async fn take(&mut self, chunk: Chunk) -> Result<ChunkAnswer, RefusalReason> {
+    async fn take(&mut self, chunk: Chunk) -> Result<ChunkResponse, RejectionReason> {
         let transfer = chunk.header.transfer;
         if let Some((installed, vote)) = self.installed
             && installed == transfer
         {
-            return Ok(ChunkAnswer::Installed { vote });
+            return Ok(ChunkResponse::Installed { vote });
         }
         match &self.current {
             Some(current) if current.header == chunk.header => (),
             Some(current) if !transfer.replaces(current.header.transfer) => {
-                return Err(RefusalReason("its transfer was given up"));
+                return Err(RejectionReason("the transfer has been superseded"));
             }
-            Some(_) | None if chunk.offset > 0 => return Ok(ChunkAnswer::Restart),
+            Some(_) | None if chunk.offset > 0 => return Ok(ChunkResponse::Restart),
             Some(_) | None => self.begin(chunk.header.clone())?,
         }
-        let current = self.current.as_mut().expect("it was begun above");
+        let current = self.current.as_mut().expect("the transfer was started above");
         current.add(&chunk);
         let received = current.data.len() as u64;
         if received < chunk.header.total_bytes {
-            return Ok(ChunkAnswer::Received { next: received });
+            return Ok(ChunkResponse::Received { next: received });
         }
         self.install().await
     }
 
-    fn begin(&mut self, header: SnapshotHeader) -> Result<(), RefusalReason> {
+    fn begin(&mut self, header: SnapshotHeader) -> Result<(), RejectionReason> {
         if header.total_bytes > SNAPSHOT_BYTES_MAX {
-            return Err(RefusalReason("the snapshot is too large"));
+            return Err(RejectionReason("the snapshot is too large"));
         }
-        // The slot of the transfer that this one replaces comes back first.
+        // Release the previous transfer's slot first.
         self.current = None;
         let slot = self.transfers.clone().try_acquire_owned();
-        let slot = slot.map_err(|_| RefusalReason("too many snapshots are on their way to this node"))?;
-        // Grows with what arrives: the total is a claim of the sender.
+        let slot = slot.map_err(|_| RejectionReason("this node is already receiving too many snapshots"))?;
+        // Grow the buffer as data arrives instead of trusting the sender's total.
         self.current = Some(ReceivedSnapshot { header, data: BytesMut::new(), _slot: slot });
         Ok(())
     }
 
-    async fn install(&mut self) -> Result<ChunkAnswer, RefusalReason> {
+    async fn install(&mut self) -> Result<ChunkResponse, RejectionReason> {
         let received = self.current.take().expect("a complete snapshot is to be installed");
         let ReceivedSnapshot { header, data, _slot } = received;
         assert_eq!(data.len() as u64, header.total_bytes, "a snapshot is installed whole");
-        // Before the install, which throws the present state away.
+        // Verify before installing, because the install discards the current state.
         if crc32fast::hash(&data) != header.checksum {
-            return Ok(ChunkAnswer::Restart);
+            return Ok(ChunkResponse::Restart);
         }
         let snapshot = Snapshot { meta: header.meta, snapshot: data.freeze() };
         let installed = self.raft.install_full_snapshot(header.vote, snapshot).await;
-        let vote = installed.map_err(|_| RefusalReason("the group has stopped"))?.vote;
-        // Durable by now. A repeat of the last chunk must not begin the transfer anew.
+        let vote = installed.map_err(|_| RejectionReason("the group has stopped"))?.vote;
+        // The snapshot is now durable. A duplicate of the last chunk must not restart the transfer.
         self.installed = Some((header.transfer, vote));
-        Ok(ChunkAnswer::Installed { vote })
+        Ok(ChunkResponse::Installed { vote })
     }
 }
 
 impl ReceivedSnapshot {
-    /// Takes the chunk if it is sound and comes next. A repeat, or one behind a lost one, changes nothing: the answer
-    /// tells the sender where to go on.
+    /// Appends the chunk if it is intact and next in sequence. Otherwise ignores it, and the response shows the sender
+    /// where to resume.
     fn add(&mut self, chunk: &Chunk) {
         let is_next = chunk.offset == self.data.len() as u64;
         if is_next && crc32fast::hash(&chunk.data) == chunk.checksum {

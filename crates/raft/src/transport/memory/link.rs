@@ -1,4 +1,4 @@
-//! One direction between two nodes: its queues, its faults, and counts of what passed.
+//! A one-way link between two nodes, with its queues, faults and statistics.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,32 +22,32 @@ use crate::transport::{
 
 const QUEUE_MESSAGES_MAX: usize = 64;
 const QUEUE_BYTES_MAX: u32 = 16 << 20;
-/// A message that is to change places with its successor waits for it so long.
-const SWAP_PATIENCE: Duration = Duration::from_millis(20);
+/// How long a message that is to be reordered waits for its successor.
+const SWAP_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// Faults of a link in one direction. A count of 0 means never, of 1 each message.
+/// Faults for a one-way link. Each `_every` field affects every nth message, and 0 disables it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LinkFaults {
     pub delay: Duration,
     pub loses_every: u64,
     pub repeats_every: u64,
-    /// Each so many messages of a class, one changes places with its successor.
+    /// Swaps the message with the next one of the same class.
     pub swaps_every: u64,
-    /// Flips a bit in the last byte of each so many snapshot messages.
+    /// Flips a bit in the last byte of a snapshot message.
     pub corrupts_snapshots_every: u64,
 }
 
-/// The messages that passed a link in one direction.
+/// Statistics for a one-way link.
 #[derive(Clone, Debug, Default)]
 pub struct LinkReport {
-    /// By class, repeats included.
+    /// Messages delivered per class, including duplicates.
     pub arrived: BTreeMap<TrafficClass, u64>,
     pub lost: u64,
     pub repeated: u64,
     pub swapped: u64,
     pub corrupted: u64,
     pub breaks: u64,
-    /// Most append requests that had arrived and were not answered.
+    /// The peak number of append requests that were awaiting a response.
     pub unanswered_appends_max: usize,
 }
 
@@ -63,14 +63,14 @@ struct LinkCounts {
     faults: LinkFaults,
     /// By class: messages until the connection breaks.
     break_before: BTreeMap<TrafficClass, u64>,
-    /// Correlations of append requests without an answer.
+    /// Correlation ids of append requests that are awaiting a response.
     unanswered: BTreeSet<u64>,
-    /// Messages that came to a decision about a fault.
+    /// Number of messages considered for fault injection.
     passed: u64,
     report: LinkReport,
 }
 
-/// The fate of a message.
+/// The faults chosen for one message.
 struct MessageFate {
     lost: bool,
     repeated: bool,
@@ -122,8 +122,8 @@ impl LinkState {
         false
     }
 
-    /// LinkCounts an arrival; `way_back` is the link that the message answers for.
-    pub(super) fn arrives(&self, class: TrafficClass, message: &Message, way_back: &Self) {
+    /// Counts an arrival. `reverse_link` is the reverse link, which carried the request if this is a response.
+    pub(super) fn arrives(&self, class: TrafficClass, message: &Message, reverse_link: &Self) {
         {
             let mut counts = self.inner.lock();
             *counts.report.arrived.entry(class).or_default() += 1;
@@ -135,7 +135,7 @@ impl LinkState {
             }
         }
         if message.kind != MessageKind::Request {
-            way_back.inner.lock().unanswered.remove(&message.correlation);
+            reverse_link.inner.lock().unanswered.remove(&message.correlation);
         }
     }
 
@@ -160,16 +160,16 @@ impl LinkState {
     }
 }
 
-/// A message in a queue, with its room there.
+/// A queued message and its capacity permit.
 struct QueuedMessage {
     message: Message,
     sent: Instant,
-    /// Count of breaks when it was sent. It arrives only if the connection has not broken since.
+    /// The connection's break count at send time. The message is dropped if the count has changed.
     breaks: u64,
     _room: OwnedSemaphorePermit,
 }
 
-/// One bounded queue per class; none waits for another.
+/// One independent, bounded queue per traffic class.
 pub(super) struct Queues {
     state: Arc<LinkState>,
     classes: BTreeMap<TrafficClass, ClassQueue>,
@@ -224,7 +224,7 @@ impl<D: Fn(TrafficClass, Message) + Send + 'static> Carrier<D> {
         while let Some(queued) = self.queue.recv().await {
             let fate = self.state.fate(self.class);
             if fate.swapped
-                && let Ok(Some(overtaking)) = time::timeout(SWAP_PATIENCE, self.queue.recv()).await
+                && let Ok(Some(overtaking)) = time::timeout(SWAP_TIMEOUT, self.queue.recv()).await
             {
                 self.arrive(overtaking, false).await;
             }
@@ -245,13 +245,13 @@ impl<D: Fn(TrafficClass, Message) + Send + 'static> Carrier<D> {
     }
 
     async fn carry(&self, message: &Message, sent: Instant, breaks: u64, corrupted: bool) {
-        // A time of sending, not of arrival at the front: a delay adds up for no message.
+        // Measure the delay from the send time, so that delays do not accumulate along the queue.
         let delay = self.state.inner.lock().faults.delay;
         time::sleep_until(sent + delay).await;
         if *self.state.breaks.borrow() != breaks {
             return;
         }
-        // In one piece, as it comes off a wire.
+        // Join the parts, as a real connection would.
         let mut body = rpc::joined(&message.body);
         if corrupted && !body.is_empty() {
             let mut bytes = body.to_vec();

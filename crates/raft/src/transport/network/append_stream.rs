@@ -1,4 +1,4 @@
-//! The sending side of an append stream: several appends to one follower in flight, answered in order.
+//! Sends an append stream: pipelined AppendEntries requests to one follower, with responses in order.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -18,7 +18,7 @@ use tokio::{
     time::{self, Instant},
 };
 
-use super::{AppendPace, rpc_error};
+use super::{AppendThrottle, rpc_error};
 use crate::{
     engine::entry::Types,
     transport::{
@@ -27,19 +27,19 @@ use crate::{
     },
 };
 
-/// Appends in flight to one follower; the receiver counts on it.
+/// Maximum number of appends in flight to one follower. The receiver enforces this too.
 pub(crate) const WINDOW_APPENDS_MAX: usize = 16;
-/// No further append is begun while the window holds this much.
+/// No new append is started while this many bytes are in flight.
 const WINDOW_BYTES_MAX: usize = 8 << 20;
-/// A follower that takes appends and never answers keeps the leader's log from being purged, so the stream breaks when
-/// its oldest append is this old. An answer waits for the follower's disk, so this is much longer than a heartbeat.
+/// The stream fails when its oldest append is this old, because an unresponsive follower would otherwise block log
+/// purging. It is much longer than a heartbeat interval, because each response waits for the follower's disk.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The news that entries are committed waits so long for further entries to travel with. It would cost as many messages as
-/// the entries when events come one by one.
+/// How long a commit index update waits to be piggybacked on new entries. Sending each update separately would double
+/// the number of messages when events arrive one at a time.
 const COMMIT_DELAY: Duration = Duration::from_millis(2);
 
-/// An append that was sent and not answered.
+/// An append that is awaiting its response.
 struct InFlightAppend {
     answered: Answered,
     deadline: Instant,
@@ -47,23 +47,23 @@ struct InFlightAppend {
     _admitted: OwnedSemaphorePermit,
 }
 
-/// Sends what openraft hands it, without waiting for the answers, and yields these in order. Ends with the first error:
-/// openraft begins a new stream then, from what the follower has.
+/// Pipelines openraft's requests and yields the responses in order. Ends at the first error, after which openraft
+/// starts a new stream from the follower's match index.
 pub(super) struct AppendStream<S> {
     peer: Peer,
-    pace: AppendPace,
+    pace: AppendThrottle,
     id: SequenceId,
     next_number: u64,
     /// None when it is exhausted, or when the stream has failed.
     input: Option<S>,
-    /// An append without entries, which tells that others are committed, and when it leaves.
+    /// An empty append that only updates the commit index, and the time at which to send it.
     delayed: Option<(AppendEntriesRequest<Types>, Instant)>,
     sending: Option<BoxFuture<'static, Result<InFlightAppend, PeerError>>>,
     in_flight: VecDeque<InFlightAppend>,
     in_flight_bytes: usize,
 }
 
-type AppendAnswer = Result<StreamAppendResult<Types>, RPCError<Types>>;
+type AppendResponse = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
 /// The event that a stream waited for.
 enum StreamStep {
@@ -78,7 +78,7 @@ impl<S> AppendStream<S>
 where
     S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
 {
-    pub(super) fn new(peer: Peer, pace: AppendPace, input: S) -> Self {
+    pub(super) fn new(peer: Peer, pace: AppendThrottle, input: S) -> Self {
         let id = peer.requests.sequence();
         Self {
             peer,
@@ -93,15 +93,15 @@ where
         }
     }
 
-    pub(super) fn answers<'s>(self) -> BoxStream<'s, AppendAnswer> {
+    pub(super) fn answers<'s>(self) -> BoxStream<'s, AppendResponse> {
         let answers = stream::unfold(self, |mut stream| async move {
-            let answer = stream.next_answer().await?;
+            let answer = stream.next_response().await?;
             Some((answer, stream))
         });
         Box::pin(answers)
     }
 
-    async fn next_answer(&mut self) -> Option<AppendAnswer> {
+    async fn next_response(&mut self) -> Option<AppendResponse> {
         loop {
             match self.step().await? {
                 StreamStep::Answered(Ok(body)) => return Some(self.answered(body)),
@@ -118,7 +118,7 @@ where
                     self.delayed = Some((request, due));
                 }
                 StreamStep::Input(Some(request)) => {
-                    // openraft counts no answers: this one tells all that the delayed one would.
+                    // This request supersedes the delayed one. openraft does not require a response for each request.
                     self.delayed = None;
                     self.begin(request);
                 }
@@ -128,20 +128,21 @@ where
         }
     }
 
-    /// None when there is nothing left to wait for.
+    /// Waits for the next event. Returns `None` if there is nothing left to wait for.
     async fn step(&mut self) -> Option<StreamStep> {
-        let has_room = self.in_flight.len() < WINDOW_APPENDS_MAX && self.in_flight_bytes < WINDOW_BYTES_MAX;
-        // One append at a time is on its way into the connection's queue, so their order is kept.
-        let may_begin = has_room && self.sending.is_none();
+        let has_capacity =
+            self.in_flight.len() < WINDOW_APPENDS_MAX && self.in_flight_bytes < WINDOW_BYTES_MAX;
+        // Enqueue one append at a time on the connection to preserve their order.
+        let may_begin = has_capacity && self.sending.is_none();
         let Self { input, delayed, sending, in_flight, .. } = self;
         let input = input.as_mut().filter(|_| may_begin);
         if in_flight.is_empty() && sending.is_none() && input.is_none() && delayed.is_none() {
             return None;
         }
         tokio::select! {
-            // Answers first: they make room, and an answer that is there comes before a deadline that has passed.
+            // Prefer responses. They free up the window, and a ready response takes priority over an expired deadline.
             biased;
-            Some(outcome) = answer_of(in_flight.front_mut()) => Some(StreamStep::Answered(outcome)),
+            Some(outcome) = response_of(in_flight.front_mut()) => Some(StreamStep::Answered(outcome)),
             Some(sent) = optional(sending.as_mut()) => {
                 *sending = None;
                 Some(StreamStep::Sent(sent))
@@ -170,19 +171,19 @@ where
         }));
     }
 
-    /// The answer to the oldest append.
-    fn answered(&mut self, body: Bytes) -> AppendAnswer {
+    /// Handles the response to the oldest append.
+    fn answered(&mut self, body: Bytes) -> AppendResponse {
         let append = self.in_flight.pop_front().expect("the oldest append was waited for");
         self.in_flight_bytes -= append.bytes;
         let result = rpc::decode_stream_appended(body);
         if !matches!(result, Ok(Ok(_))) {
-            // The follower takes nothing more of this stream.
+            // The follower will not accept the rest of this stream.
             self.end();
         }
         result.map_err(|malformed| NetworkError::new(&malformed).into())
     }
 
-    fn fail(&mut self, error: &PeerError) -> AppendAnswer {
+    fn fail(&mut self, error: &PeerError) -> AppendResponse {
         self.end();
         Err(rpc_error(&self.peer, RPCTypes::AppendEntries, APPEND_TIMEOUT, error))
     }
@@ -196,14 +197,14 @@ where
     }
 }
 
-/// The answer to the oldest append, or its deadline. None if there is none.
-async fn answer_of(oldest: Option<&mut InFlightAppend>) -> Option<Result<Bytes, PeerError>> {
+/// Waits for the oldest append's response or deadline. Returns `None` if nothing is in flight.
+async fn response_of(oldest: Option<&mut InFlightAppend>) -> Option<Result<Bytes, PeerError>> {
     let oldest = oldest?;
     let answer = time::timeout_at(oldest.deadline, oldest.answered.outcome()).await;
     Some(answer.unwrap_or(Err(PeerError::Timeout)))
 }
 
-/// The delayed append when its time has come. None if there is none, or it may not begin.
+/// Waits until the delayed append is due and returns it. Returns `None` if there is none or it cannot be sent yet.
 async fn when_due(
     delayed: &mut Option<(AppendEntriesRequest<Types>, Instant)>,
     may_begin: bool,

@@ -1,4 +1,4 @@
-//! The pace of one group's appends, by the part that their receiver has in the group.
+//! Applies the learner throttle to a group's appends, depending on whether the recipient is a voter.
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,14 +10,14 @@ use tokio::time::Instant;
 use crate::{engine::entry::Types, id::ReplicaId, transport::throttle::LearnerThrottle};
 
 #[derive(Clone)]
-pub(crate) struct AppendPace {
+pub(crate) struct AppendThrottle {
     pub(crate) throttle: Option<Arc<LearnerThrottle>>,
-    /// Set when the engine runs.
+    /// Set once the engine has started.
     pub(crate) engine: Arc<OnceLock<WatchReceiverOf<Types, RaftServerMetrics<Types>>>>,
 }
 
-impl AppendPace {
-    /// The time until which an append waits; none if it leaves at once.
+impl AppendThrottle {
+    /// Returns the time at which the append may be sent, or `None` if it may be sent immediately.
     pub(super) fn turn(&self, to: ReplicaId, bytes: usize) -> Option<Instant> {
         let (throttle, now) = (self.throttle.as_ref()?, Instant::now());
         let members = self.engine.get()?.borrow_watched().membership_config.clone();

@@ -1,4 +1,4 @@
-//! The sending side of a snapshot: chunk by chunk, each answered before the next.
+//! Sends a snapshot in chunks, waiting for each to be acknowledged before sending the next.
 
 use std::time::Duration;
 
@@ -9,29 +9,29 @@ use crate::{
     engine::entry::{Snapshot, Types, Vote},
     transport::{
         peer::{Peer, PeerError, TrafficClass},
-        rpc::{Chunk, ChunkAnswer, SnapshotHeader},
+        rpc::{Chunk, ChunkResponse, SnapshotHeader},
     },
 };
 
 const CHUNK_BYTES_MAX: usize = 1 << 20;
-/// A receiver holds a snapshot in memory as a whole until it is complete.
+/// Maximum snapshot size. The receiver buffers the whole snapshot in memory.
 pub(crate) const SNAPSHOT_BYTES_MAX: u64 = 512 << 20;
 pub(super) const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
-/// The last chunk's answer waits until the snapshot is installed and durable.
+/// Timeout for the last chunk, which is acknowledged only after the snapshot is installed and durable.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Chunks in a row that may bring the transfer no further before it is given up. openraft begins it again.
-const FRUITLESS_CHUNKS_MAX: u32 = 8;
+/// The transfer fails after this many consecutive chunks make no progress. openraft then retries it.
+const STALLED_CHUNKS_MAX: u32 = 8;
 
-/// A snapshot on its way to one replica.
+/// A snapshot transfer to one replica.
 pub(super) struct SnapshotTransfer {
     header: SnapshotHeader,
     data: Bytes,
-    /// The receiver has everything below.
+    /// The number of bytes that the receiver has acknowledged.
     acknowledged: u64,
 }
 
 impl SnapshotTransfer {
-    /// The transfer of `snapshot`: the last one, if it is of the same bytes and was not completed, or a new one.
+    /// Resumes the last transfer if it has the same snapshot and vote, and otherwise starts a new one.
     pub(super) fn resume<'t>(
         last: &'t mut Option<Self>,
         peer: &Peer,
@@ -58,35 +58,35 @@ impl SnapshotTransfer {
         let total = self.header.total_bytes;
         if total > SNAPSHOT_BYTES_MAX {
             let reason = format!("snapshot of {total} bytes is larger than {SNAPSHOT_BYTES_MAX}");
-            tracing::error!(group = %peer.group, to = %peer.to, reason, "failed to send snapshot; the replica stays behind");
+            tracing::error!(group = %peer.group, to = %peer.to, reason, "failed to send snapshot; the replica cannot catch up");
             return Err(PeerError::Unreachable { reason });
         }
-        let mut fruitless = 0;
+        let mut stalled = 0;
         loop {
             let before = self.acknowledged;
             let error = match self.send_chunk(peer).await {
-                Ok(ChunkAnswer::Installed { vote }) => return Ok(SnapshotResponse::new(vote)),
-                Ok(ChunkAnswer::Received { next }) if next < total => {
-                    // Also backwards: the receiver knows what it has.
+                Ok(ChunkResponse::Installed { vote }) => return Ok(SnapshotResponse::new(vote)),
+                Ok(ChunkResponse::Received { next }) if next < total => {
+                    // The receiver's position is authoritative, even if it moves backwards.
                     self.acknowledged = next;
                     None
                 }
-                Ok(ChunkAnswer::Received { .. } | ChunkAnswer::Restart) => {
+                Ok(ChunkResponse::Received { .. } | ChunkResponse::Restart) => {
                     self.acknowledged = 0;
                     None
                 }
-                // The chunk or its answer was lost, and is sent again; the receiver takes either only once.
+                // The chunk or its response was lost. Resending is safe, because the receiver ignores duplicates.
                 Err(error @ (PeerError::Timeout | PeerError::Broken)) => Some(error),
                 Err(error) => return Err(error),
             };
-            fruitless = if self.acknowledged > before { 0 } else { fruitless + 1 };
-            if fruitless == FRUITLESS_CHUNKS_MAX {
+            stalled = if self.acknowledged > before { 0 } else { stalled + 1 };
+            if stalled == STALLED_CHUNKS_MAX {
                 return Err(error.unwrap_or(PeerError::Timeout));
             }
         }
     }
 
-    async fn send_chunk(&self, peer: &Peer) -> Result<ChunkAnswer, PeerError> {
+    async fn send_chunk(&self, peer: &Peer) -> Result<ChunkResponse, PeerError> {
         let from = usize::try_from(self.acknowledged).expect("it is in memory");
         let end = self.data.len().min(from + CHUNK_BYTES_MAX);
         assert!(from < end || self.data.is_empty(), "a chunk carries data");
@@ -99,7 +99,8 @@ impl SnapshotTransfer {
         };
         let timeout = if end == self.data.len() { INSTALL_TIMEOUT } else { CHUNK_TIMEOUT };
         let answer = peer.call(TrafficClass::Snapshot, chunk.encode(), timeout).await?;
-        ChunkAnswer::decode(answer).map_err(|malformed| PeerError::Refused { reason: malformed.to_string() })
+        ChunkResponse::decode(answer)
+            .map_err(|malformed| PeerError::Refused { reason: malformed.to_string() })
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
     transport::peer::{Peer, PeerConnection, PeerTransport, Requests},
 };
 
-/// Snapshots that a host sends at once, to whatever peers. Each is in memory as a whole.
+/// Maximum number of concurrent outgoing snapshots across all peers. Each is held entirely in memory.
 const OUTGOING_TRANSFERS_MAX: usize = 2;
 
 pub(crate) struct Peers {
@@ -26,7 +26,7 @@ pub(crate) struct Peers {
 
 struct PeerNode {
     address: String,
-    /// Kept by those who speak to the node, so that the connection to a node that left the cluster is closed.
+    /// Weak, so that the connection closes when no group uses it, for example after the node leaves the cluster.
     connection: Weak<dyn PeerConnection>,
     append_bytes: Arc<Semaphore>,
 }
@@ -37,7 +37,7 @@ impl Peers {
         Self { transport, requests, nodes: Mutex::default(), outgoing_transfers }
     }
 
-    /// Replica `to` of the group of `own`, over the connection to its node.
+    /// Returns a handle for sending from replica `own` to replica `to` in the same group.
     pub(crate) fn peer(&self, own: Identity, to: ReplicaId, at: &NodeAddress) -> Peer {
         let (connection, append_bytes) = self.connection(at);
         let Identity { group, replica } = own;

@@ -1,4 +1,4 @@
-//! Requests of this host and the answers they wait for.
+//! Matches a host's outgoing requests with their responses.
 
 use std::{
     collections::BTreeMap,
@@ -26,10 +26,10 @@ use crate::{
     },
 };
 
-/// Appends to one peer that are queued or not answered yet, those of all groups together.
+/// Maximum bytes of queued and unacknowledged appends to one peer, across all groups.
 const PEER_APPEND_BYTES_MAX: u32 = 64 << 20;
 
-/// All requests of a host that wait for an answer. Bounded by the requesters, each of which waits for a few.
+/// The table of requests that are awaiting a response. It is bounded, because each requester has only a few in flight.
 #[derive(Clone)]
 pub(crate) struct Requests {
     shared: Arc<RequestTable>,
@@ -50,8 +50,8 @@ struct WaitingRequest {
 impl Requests {
     pub(crate) fn new(environment: &Environment) -> Self {
         let random = environment.random();
-        // A random start: an answer to a request of this node's former life matches none of this one's. In the lower
-        // half, so that numbers only grow.
+        // Start at a random value, so that a response to a request from before a restart matches no new request. Use
+        // the lower half of the range, so that the counter never wraps.
         let next = AtomicU64::new(random.next_u64() >> 1);
         let shared = RequestTable { session: random.next_u64(), next, waiting: Mutex::default() };
         Self { shared: Arc::new(shared) }
@@ -61,24 +61,23 @@ impl Requests {
         SequenceId { session: self.shared.session, number: self.shared.next.fetch_add(1, Ordering::Relaxed) }
     }
 
-    /// The waiting end is registered before the request is sent, so no answer comes too early.
+    /// Registers a request. This happens before it is sent, so that the response cannot arrive first.
     fn begin(&self, group: GroupId, to: ReplicaId) -> (u64, oneshot::Receiver<Result<Bytes, PeerError>>) {
         let correlation = self.shared.next.fetch_add(1, Ordering::Relaxed);
         let (answer, answered) = oneshot::channel();
         let former = self.shared.waiting.lock().insert(correlation, WaitingRequest { group, to, answer });
-        assert!(former.is_none(), "correlation {correlation} waits for an answer already");
+        assert!(former.is_none(), "correlation id {correlation} is already in use");
         (correlation, answered)
     }
 
-    /// Hands an answer or refusal to the request that waits for it. A second answer, or one that came too late, is
-    /// dropped.
+    /// Completes the matching request with a response or rejection. Drops duplicate and late responses.
     pub(crate) fn answer(&self, message: &Message) {
         let mut waiting = self.shared.waiting.lock();
         let Some(request) = waiting.get(&message.correlation) else { return };
         if request.group != message.group || request.to != message.from {
             tracing::warn!(
                 group = %message.group, from = %message.from,
-                "dropped an answer from a replica that was not asked"
+                "dropped a response from an unexpected replica"
             );
             return;
         }
@@ -91,7 +90,7 @@ impl Requests {
                 Err(PeerError::Refused { reason: String::from_utf8_lossy(&body).into_owned() })
             }
         };
-        // The requester may have given up in this moment.
+        // The requester may have just stopped waiting.
         drop(request.answer.send(outcome));
     }
 
@@ -101,7 +100,7 @@ impl Requests {
     }
 }
 
-/// Another replica of a group, as one of this host's replicas speaks to it.
+/// A handle for sending requests to another replica of the same group.
 #[derive(Clone)]
 pub(crate) struct Peer {
     pub(crate) group: GroupId,
@@ -126,14 +125,14 @@ impl Peer {
         admitted.expect("the budget of a peer is never closed")
     }
 
-    /// Queues a request; the answer is to be waited for.
+    /// Queues a request and returns a handle for its response.
     pub(crate) async fn send(&self, class: TrafficClass, body: Payload) -> Result<Answered, PeerError> {
         let Self { group, from, to, requests, connection, .. } = self;
-        // Taken before the request leaves, so no break after it goes unseen.
+        // Subscribe before sending, so that no later break is missed.
         let mut breaks = connection.breaks();
         breaks.borrow_and_update();
         let (correlation, answered) = requests.begin(*group, *to);
-        // Removes the request from the table when it is dropped, also if it cannot be sent.
+        // Dropping this removes the request from the table, including when the send fails.
         let answered = Answered { requests: requests.clone(), correlation, answered, breaks };
         let (group, from, to) = (*group, *from, *to);
         let message = Message { group, from, to, kind: MessageKind::Request, correlation, body };
@@ -141,7 +140,7 @@ impl Peer {
         Ok(answered)
     }
 
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for its response.
     pub(crate) async fn call(
         &self,
         class: TrafficClass,
@@ -153,7 +152,7 @@ impl Peer {
     }
 }
 
-/// The answer to one request, to come. Dropping it gives the request up.
+/// A pending response. Dropping it abandons the request.
 pub(crate) struct Answered {
     requests: Requests,
     correlation: u64,
@@ -164,21 +163,22 @@ pub(crate) struct Answered {
 impl Answered {
     pub(crate) async fn outcome(&mut self) -> Result<Bytes, PeerError> {
         tokio::select! {
-            // An answer that came before the break counts.
+            // Prefer a response that arrived before the break.
             biased;
             answer = &mut self.answered => answer.unwrap_or(Err(PeerError::Broken)),
-            // A transport that is gone counts as broken, too.
+            // A dropped transport also counts as a break.
             _ = self.breaks.changed() => Err(PeerError::Broken),
         }
     }
 }
 
-/// The answer to a forwarded request, to come.
+/// The pending response to a forwarded request.
 pub struct ForwardedResponse(pub(crate) Answered);
 
 impl ForwardedResponse {
-    /// # Errors
-    /// If the other replica refused the request: nothing was done. After any other error that is not known.
+    /// Waits for the response.
+    ///
+    /// After [`PeerError::Refused`], the request had no effect. After any other error, its outcome is unknown.
     pub async fn received(mut self) -> Result<Bytes, PeerError> {
         self.0.outcome().await
     }

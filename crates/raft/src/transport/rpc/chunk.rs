@@ -1,4 +1,4 @@
-//! Snapshots in pieces: a chunk and the receiver's answer to it.
+//! The wire format of snapshot chunks and their responses.
 
 use bytes::{Buf, BufMut, Bytes};
 use fanfare_log::Payload;
@@ -9,14 +9,14 @@ use crate::{
     engine::entry::{SnapshotMeta, Vote, encoding},
 };
 
-/// The facts about a transferred snapshot that each of its chunks repeats.
+/// Snapshot metadata, repeated in every chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotHeader {
     pub(crate) transfer: SequenceId,
     pub(crate) vote: Vote,
     pub(crate) meta: SnapshotMeta,
     pub(crate) total_bytes: u64,
-    /// CRC-32 of the whole.
+    /// CRC-32 of the whole snapshot.
     pub(crate) checksum: u32,
 }
 
@@ -56,23 +56,23 @@ impl Chunk {
         let data = from.copy_to_bytes(from.remaining());
         match offset.checked_add(data.len() as u64) {
             Some(end) if end <= total_bytes => Ok(Self { header, offset, checksum, data }),
-            Some(_) | None => Err(Malformed("chunk: it ends behind the snapshot")),
+            Some(_) | None => Err(Malformed("chunk: it extends past the end of the snapshot")),
         }
     }
 }
 
-/// The receiver's answer to a chunk.
+/// The receiver's response to a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ChunkAnswer {
-    /// The receiver has the snapshot up to `next` and waits for the chunk from there.
+pub(crate) enum ChunkResponse {
+    /// The receiver has all bytes before `next` and expects the chunk that starts there.
     Received { next: u64 },
-    /// The receiver has nothing of the transfer: it starts again from the first chunk.
+    /// The receiver has no usable data for this transfer. The sender must restart from the first chunk.
     Restart,
-    /// The whole is there and was handed to the group, whose vote this is.
+    /// The complete snapshot was passed to the group. `vote` is the receiver's current vote.
     Installed { vote: Vote },
 }
 
-impl ChunkAnswer {
+impl ChunkResponse {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
         match self {
@@ -90,14 +90,14 @@ impl ChunkAnswer {
     }
 
     pub(crate) fn decode(mut from: Bytes) -> Result<Self, Malformed> {
-        codec::expect_version(&mut from, VERSION, "answer version")?;
+        codec::expect_version(&mut from, VERSION, "response version")?;
         let answer = match codec::take_u8(&mut from)? {
             0 => Self::Received { next: codec::take_u64(&mut from)? },
             1 => Self::Restart,
             2 => Self::Installed { vote: encoding::take_vote(&mut from)? },
-            _ => return Err(Malformed("answer kind")),
+            _ => return Err(Malformed("response kind")),
         };
-        codec::finish(from, "answer")?;
+        codec::finish(from, "response")?;
         Ok(answer)
     }
 }

@@ -34,7 +34,7 @@ fn append() -> AppendEntriesRequest<Types> {
 }
 
 #[test]
-fn an_append_arrives_as_it_was_sent() {
+fn append_round_trips() {
     let Request::Append(streamed) = decoded(&streamed(append())) else { panic!("not an append") };
     assert_eq!((streamed.stream, streamed.number), (STREAM, 3));
     let received = streamed.request;
@@ -61,7 +61,7 @@ fn a_message_shares_the_payload_with_the_log() {
 }
 
 #[test]
-fn a_cut_or_longer_append_is_refused() {
+fn truncated_or_extended_append_is_rejected() {
     let bytes = joined(&streamed(append()));
     for end in 0..bytes.len() {
         assert!(Request::decode(bytes.slice(..end)).is_err(), "cut at {end}");
@@ -72,7 +72,7 @@ fn a_cut_or_longer_append_is_refused() {
 }
 
 #[test]
-fn a_flipped_bit_of_an_entry_is_refused() {
+fn entry_with_a_flipped_bit_is_rejected() {
     let whole = joined(&streamed(append()));
     let without = joined(&streamed(AppendEntriesRequest { entries: Vec::new(), ..append() }));
     for at in without.len()..whole.len() {
@@ -85,7 +85,7 @@ fn a_flipped_bit_of_an_entry_is_refused() {
 }
 
 #[test]
-fn a_heartbeat_with_entries_is_refused() {
+fn heartbeat_with_entries_is_rejected() {
     let heartbeat = AppendEntriesRequest { entries: Vec::new(), ..append() };
     let bytes = joined(&encode_heartbeat(heartbeat));
     let Ok(Request::Heartbeat(received)) = Request::decode(bytes.clone()) else { panic!("not a heartbeat") };
@@ -96,7 +96,7 @@ fn a_heartbeat_with_entries_is_refused() {
 }
 
 #[test]
-fn a_chunk_arrives_as_it_was_sent_and_never_ends_behind_its_snapshot() {
+fn chunk_round_trips_and_must_end_within_its_snapshot() {
     let meta = SnapshotMeta { last_log_id: Some(log_id(4, 8)), last_membership: Default::default() };
     let header = SnapshotHeader { transfer: STREAM, vote: vote(), meta, total_bytes: 9, checksum: 10 };
     let data = Bytes::from_static(b"chunk");
@@ -108,7 +108,7 @@ fn a_chunk_arrives_as_it_was_sent_and_never_ends_behind_its_snapshot() {
 }
 
 #[test]
-fn votes_and_hand_overs_arrive_as_they_were_sent() {
+fn votes_and_leadership_transfers_round_trip() {
     let mut ballot = VoteRequest::new(vote(), Some(log_id(4, 8)));
     ballot.leadership_transfer = true;
     let Request::Vote(received) = decoded(&encode_vote(&ballot)) else { panic!("not a vote") };
@@ -123,7 +123,7 @@ fn votes_and_hand_overs_arrive_as_they_were_sent() {
 }
 
 #[test]
-fn answers_arrive_as_they_were_sent() {
+fn responses_round_trip() {
     let upto = Some(log_id(4, 8));
     let appended = [
         AppendEntriesResponse::Success,
@@ -146,10 +146,13 @@ fn answers_arrive_as_they_were_sent() {
     for answer in streamed {
         assert_eq!(decode_stream_appended(encode_stream_appended(&answer)), Ok(answer));
     }
-    let chunks =
-        [ChunkAnswer::Received { next: 9 }, ChunkAnswer::Restart, ChunkAnswer::Installed { vote: vote() }];
+    let chunks = [
+        ChunkResponse::Received { next: 9 },
+        ChunkResponse::Restart,
+        ChunkResponse::Installed { vote: vote() },
+    ];
     for answer in chunks {
-        assert_eq!(ChunkAnswer::decode(answer.encode()), Ok(answer));
+        assert_eq!(ChunkResponse::decode(answer.encode()), Ok(answer));
     }
     let transferred = [
         Ok(()),

@@ -9,7 +9,7 @@ fn joint_membership() -> Membership {
 }
 
 #[test]
-fn a_stored_vote_keeps_its_bytes() {
+fn vote_encoding_is_stable() {
     let vote = Vote { leader_id: LeaderId { term: 7, node_id: 0x0102 }, committed: true };
     let golden = [1, 1, 7, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0];
     assert_eq!(encode_vote(&vote), golden);
@@ -18,7 +18,7 @@ fn a_stored_vote_keeps_its_bytes() {
 }
 
 #[test]
-fn a_stored_membership_keeps_its_bytes() {
+fn membership_encoding_is_stable() {
     let membership = Membership::new(
         vec![BTreeSet::from([5])],
         BTreeMap::from([(5, NodeAddress { node: 9, address: "a:1".to_owned() })]),
@@ -33,7 +33,7 @@ fn a_stored_membership_keeps_its_bytes() {
 }
 
 #[test]
-fn a_joint_membership_survives_and_no_cut_of_it_is_taken_for_whole() {
+fn joint_membership_round_trips_and_rejects_truncation() {
     let bytes = encode_membership(&joint_membership());
     assert_eq!(decode_membership(&bytes), Ok(joint_membership()));
     for end in 0..bytes.len() {
@@ -45,7 +45,7 @@ fn a_joint_membership_survives_and_no_cut_of_it_is_taken_for_whole() {
 }
 
 #[test]
-fn a_newer_version_is_refused() {
+fn newer_version_is_rejected() {
     let mut bytes = encode_membership(&joint_membership());
     bytes[0] = 2;
     assert_eq!(decode_membership(&bytes), Err(Malformed("membership version")));

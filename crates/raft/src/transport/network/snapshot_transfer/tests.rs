@@ -27,7 +27,7 @@ fn snapshot(index: u64, byte: u8) -> Snapshot {
 }
 
 #[test]
-fn transfer_that_was_given_up_resumes_where_it_was_and_only_for_the_same_snapshot_and_vote() {
+fn transfer_resumes_only_for_the_same_snapshot_and_vote() {
     let peer = peer();
     let received = 2 * CHUNK_BYTES_MAX as u64;
     for (next_vote, next, resumes) in [
