@@ -112,4 +112,4 @@ class Features(unittest.TestCase):
         self.publish(*map(str, range(100)))
         self.assertRaisesRegex(urllib.error.HTTPError, "429", self.publish, "more")
         file.write_text('{"type": "object", "required": ["total"]}')
-        self.assertIn("refuses data", self.node.run("schema", "version", "add", "Order.Paid", "--file", file, key=self.key).stderr)
+        self.assertIn("rejects data", self.node.run("schema", "version", "add", "Order.Paid", "--file", file, key=self.key).stderr)

@@ -44,6 +44,6 @@ async fn a_comparison_that_does_not_end_refuses_its_version_and_nothing_else() -
     let (integer, number) = (json!({ "type": "integer" }), json!({ "type": "number" }));
     assert_eq!(refusal(&node, "Wider", &integer, &number)?, None);
     let refused = refusal(&node, "Other", &integer, &json!({ "type": "string" }))?.unwrap_or_default();
-    assert!(refused.contains("those of the schema"), "{refused}");
+    assert!(refused.contains("namely data matching"), "{refused}");
     Ok(())
 }

@@ -1,8 +1,8 @@
-//! Compatibility of a schema's versions: decided for all data at once, by the algebra of the crate `jsonschema`.
+//! Checks compatibility between schema versions for all possible data, using the `jsonschema` crate's schema algebra.
 //!
-//! Data that a schema with `properties` does not mention are taken to be absent, although JSON Schema allows them: producers send
-//! what the schema describes. Otherwise no optional property could ever be added. The version that reads is taken as it is, since
-//! that is how the broker validates.
+//! The writer's schema is treated as closed: if it has `properties`, producers are assumed to send no others, even
+//! though JSON Schema allows them. Otherwise, adding an optional property would never be compatible. The reader's
+//! schema is used unchanged, because that is how events are validated.
 
 use std::fmt;
 
@@ -13,18 +13,18 @@ use serde_json::Value;
 
 use crate::{parse, written};
 
-/// Longest text of the data that are not compatible.
+/// Maximum length of the schema that describes the incompatible data.
 const WITNESS_CHARS_MAX: usize = 400;
 
-/// Data for which a new version breaks its schema's promise.
+/// A new schema version violates the compatibility rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncompatibleVersions {
     pub refusing: RefusingVersion,
-    /// A schema of exactly these data; none if it cannot be told whether there are any.
+    /// A schema that describes the incompatible data, or `None` if compatibility could not be determined.
     pub data: Option<String>,
 }
 
-/// Which of the two versions refuses data of the other.
+/// The version that rejects data that the other one allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RefusingVersion {
     New,
@@ -54,10 +54,10 @@ pub fn check_compatibility(rule: Compatibility, old: &str, new: &str) -> Result<
         Compatibility::Full => (true, true),
         Compatibility::None => (false, false),
     };
-    let refused = |by: &str, of: &str, refusing| match refused_data(by, of) {
-        RefusedData::Nothing => Ok(()),
-        RefusedData::Data(schema) => Err(IncompatibleVersions { refusing, data: Some(schema) }),
-        RefusedData::Unknown => Err(IncompatibleVersions { refusing, data: None }),
+    let refused = |by: &str, of: &str, refusing| match rejected_data(by, of) {
+        RejectedData::Nothing => Ok(()),
+        RejectedData::Data(schema) => Err(IncompatibleVersions { refusing, data: Some(schema) }),
+        RejectedData::Unknown => Err(IncompatibleVersions { refusing, data: None }),
     };
     if backward {
         refused(new, old, RefusingVersion::New)?;
@@ -76,38 +76,38 @@ impl fmt::Display for IncompatibleVersions {
         };
         match &self.data {
             Some(data) => {
-                write!(f, "{refusing} refuses data that {allowing} allows, those of the schema {data}")
+                write!(f, "{refusing} rejects data that {allowing} allows, namely data matching {data}")
             }
-            None => write!(f, "it cannot be told whether {refusing} refuses data that {allowing} allows"),
+            None => write!(f, "cannot determine whether {refusing} rejects data that {allowing} allows"),
         }
     }
 }
 
 impl std::error::Error for IncompatibleVersions {}
 
-enum RefusedData {
+enum RejectedData {
     Nothing,
     Data(String),
     Unknown,
 }
 
-/// The data that the document `of` describes and the document `by` refuses.
-fn refused_data(by: &str, of: &str) -> RefusedData {
-    let (Ok(by), Ok(of)) = (parse(by), parse(of)) else { return RefusedData::Unknown };
-    let Some(reader) = canonical(&by) else { return RefusedData::Unknown };
-    // The algebra knows equal schemas where it cannot compare a recursive one with its closed form.
+/// Returns the data that schema `of` describes and schema `by` rejects.
+fn rejected_data(by: &str, of: &str) -> RejectedData {
+    let (Ok(by), Ok(of)) = (parse(by), parse(of)) else { return RejectedData::Unknown };
+    let Some(reader) = canonical(&by) else { return RejectedData::Unknown };
+    // Check equality first, because the algebra cannot compare a recursive schema with its closed form.
     if canonical(&of).is_some_and(|open| open == reader) {
-        return RefusedData::Nothing;
+        return RejectedData::Nothing;
     }
-    let Some(writer) = canonical(&written::closed(&of)) else { return RefusedData::Unknown };
+    let Some(writer) = canonical(&written::closed(&of)) else { return RejectedData::Unknown };
     if matches!(reader.covers(&writer), Ok(Containment::Yes)) {
-        return RefusedData::Nothing;
+        return RejectedData::Nothing;
     }
-    let Ok(refused) = writer.subtract(&reader) else { return RefusedData::Unknown };
+    let Ok(refused) = writer.subtract(&reader) else { return RejectedData::Unknown };
     match refused.satisfiability() {
-        Satisfiability::No => RefusedData::Nothing,
-        Satisfiability::Yes => RefusedData::Data(shown(refused.to_json_schema())),
-        Satisfiability::Unknown => RefusedData::Unknown,
+        Satisfiability::No => RejectedData::Nothing,
+        Satisfiability::Yes => RejectedData::Data(shown(refused.to_json_schema())),
+        Satisfiability::Unknown => RejectedData::Unknown,
     }
 }
 
@@ -115,7 +115,7 @@ fn canonical(schema: &Value) -> Option<CanonicalSchema> {
     canonical::options().offline().should_validate_formats(true).canonicalize(schema).ok()
 }
 
-/// One line of bounded length.
+/// Formats a schema as one line of bounded length.
 fn shown(mut schema: Value) -> String {
     if let Value::Object(members) = &mut schema {
         members.remove("$schema");
@@ -133,7 +133,7 @@ mod tests {
 
     use super::*;
 
-    /// Whether a change keeps the promise backward and forward.
+    /// Returns whether a change is backward compatible and whether it is forward compatible.
     fn kept(old: &Value, new: &Value) -> (bool, bool) {
         let (old, new) = (old.to_string(), new.to_string());
         let keeps = |rule| check_compatibility(rule, &old, &new).is_ok();
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn each_change_keeps_the_promises_that_a_registry_s_users_expect() {
+    fn common_changes_have_the_expected_compatibility() {
         let (text, number) = (json!({ "type": "string" }), json!({ "type": "number" }));
         let one = || order(json!({ "id": text }), &["id"]);
         let both = |required: &[&str]| order(json!({ "id": text, "total": number }), required);
@@ -165,23 +165,38 @@ mod tests {
         let tree = |title: &str| json!({ "title": title, "type": "object", "properties": { "below": { "items": { "$ref": "#" } } } });
         let table = [
             (
-                "an optional property more in a definition",
+                "add an optional property to a definition",
                 defined(one()),
                 defined(both(&["id"])),
                 (true, true),
             ),
-            ("a required one there", defined(one()), defined(both(&["id", "total"])), (false, true)),
-            ("an optional one in an alternative", or_null(one()), or_null(both(&["id"])), (true, true)),
-            ("a required one in it", or_null(one()), or_null(both(&["id", "total"])), (false, true)),
+            (
+                "add a required property to a definition",
+                defined(one()),
+                defined(both(&["id", "total"])),
+                (false, true),
+            ),
+            (
+                "add an optional property to an alternative",
+                or_null(one()),
+                or_null(both(&["id"])),
+                (true, true),
+            ),
+            (
+                "add a required property to an alternative",
+                or_null(one()),
+                or_null(both(&["id", "total"])),
+                (false, true),
+            ),
             ("the title of a recursive schema", tree("old"), tree("new"), (true, true)),
             ("nothing", one(), one(), (true, true)),
-            ("an optional property more", one(), both(&["id"]), (true, true)),
-            ("one less", both(&["id"]), one(), (true, true)),
-            ("a required property more", one(), both(&["id", "total"]), (false, true)),
-            ("one that is no longer required", both(&["id", "total"]), both(&["id"]), (true, false)),
+            ("add an optional property", one(), both(&["id"]), (true, true)),
+            ("remove an optional property", both(&["id"]), one(), (true, true)),
+            ("add a required property", one(), both(&["id", "total"]), (false, true)),
+            ("make a required property optional", both(&["id", "total"]), both(&["id"]), (true, false)),
             ("the same in an array", nested(one()), nested(both(&["id"])), (true, true)),
             ("a required one in an array", nested(one()), nested(both(&["id", "total"])), (false, true)),
-            ("a value more", listed(&["a"]), listed(&["a", "b"]), (true, false)),
+            ("add an enum value", listed(&["a"]), listed(&["a", "b"]), (true, false)),
             (
                 "a shorter text",
                 one(),
@@ -189,9 +204,9 @@ mod tests {
                 (false, true),
             ),
             ("another type", one(), order(json!({ "id": number }), &["id"]), (false, false)),
-            // The validator would refuse what the other version allows.
+            // The validator would reject data that the other version allows.
             (
-                "a property more where others are forbidden",
+                "add a property where others are forbidden",
                 closed(one()),
                 closed(both(&["id"])),
                 (true, false),
@@ -203,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn data_that_a_schema_mentions_are_never_taken_to_be_absent() {
+    fn properties_mentioned_by_a_schema_are_never_assumed_absent() {
         let having = |name: &str| order(json!({ name: { "type": "string" } }), &[name]);
         let contact = |keyword: &str| json!({ keyword: [having("email"), having("phone")] });
         assert!(!kept(&contact("anyOf"), &contact("oneOf")).0, "data may have both");
@@ -212,13 +227,13 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_shows_the_data_that_break() {
+    fn error_shows_the_incompatible_data() {
         let old = order(json!({ "id": { "type": "string" } }), &["id"]).to_string();
         let new = order(json!({ "id": { "type": "string", "maxLength": 8 } }), &["id"]).to_string();
         let refused = check_compatibility(Compatibility::Backward, &old, &new).unwrap_err();
         assert!(refused.to_string().contains(r#""minLength":9"#), "{refused}");
         assert!(
-            refused.to_string().starts_with("the new version refuses data that the latest one allows"),
+            refused.to_string().starts_with("the new version rejects data that the latest one allows"),
             "{refused}"
         );
     }

@@ -28,31 +28,32 @@ use self::{
     tree::{Borrowed, ParseError, Tree},
 };
 
-/// Largest document that is compiled at all; a node may set a lower limit for what it registers.
+/// Hard limit on the size of a schema document. A node may configure a lower limit for registration.
 pub const DOCUMENT_BYTES_MAX: usize = 1 << 20;
-/// Deepest nesting of arrays and objects in an event's data; less with a schema that has a long chain of references for each level.
+/// Maximum nesting depth of arrays and objects in event data. It is lower for schemas that follow a long chain of
+/// references at each level.
 pub const DATA_DEPTH_MAX: usize = 64;
-/// Violations of one event that are reported.
+/// Maximum number of violations reported per event.
 pub const VIOLATIONS_MAX: usize = 8;
 
 const MESSAGE_CHARS_MAX: usize = 256;
-/// Most steps of one validation: about 50 ms of a core, as far as steps were measured (5 ns), and often much less.
+/// Maximum number of steps per validation. At the measured 5 ns per step, this is about 50 ms of CPU time at worst.
 pub const STEPS_MAX: u64 = 10_000_000;
-/// Bytes of violations up to which all of them are looked for. The validator finds all before it gives the first one: at
-/// most one a step, each with a copy of a part of the data.
+/// All violations are collected only if their worst-case size is within this limit. The validator finds every violation
+/// before returning the first. There can be one per step, each with a copy of part of the data.
 const VIOLATIONS_BYTES_MAX: u64 = 64 << 20;
-/// Compiled size of one regular expression, and of the cache it matches with.
+/// Size limit for each compiled regular expression, and for its DFA cache.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 const TWILIO_DIALECT: &str = "https://events-schemas.twilio.com/vocabulary/twilio";
 const DATASCHEMA_PREFIX: &str = "urn:fanfare:schema:";
 
-/// The `dataschema` of events of this schema version.
+/// Returns the `dataschema` URI for a schema version.
 #[must_use]
 pub fn dataschema_uri(schema_id: &str, version: u32) -> String {
     format!("{DATASCHEMA_PREFIX}{schema_id}:{version}")
 }
 
-/// Schema id and version named by a `dataschema`; none if it is not of the form of [`dataschema_uri`].
+/// Parses a URI produced by [`dataschema_uri`] into its schema id and version.
 #[must_use]
 pub fn parse_dataschema(dataschema: &str) -> Option<(&str, u32)> {
     let (schema_id, version) = dataschema.strip_prefix(DATASCHEMA_PREFIX)?.rsplit_once(':')?;
@@ -61,16 +62,16 @@ pub fn parse_dataschema(dataschema: &str) -> Option<(&str, u32)> {
     Some((schema_id, version))
 }
 
-/// The defect of a document that cannot be registered as a schema.
+/// The reason why a document cannot be registered as a schema.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SchemaProblem {
     #[error("the document has {size_bytes} bytes; at most {limit_bytes} are allowed")]
     TooLarge { size_bytes: usize, limit_bytes: usize },
     #[error("the document is not JSON: {message}")]
     NotJson { message: String },
-    #[error("the document refers to {uri:?}, which is outside of it; copy what it refers to into $defs")]
+    #[error("the document has an external reference to {uri:?}; copy the referenced schema into $defs")]
     RemoteReference { uri: String },
-    #[error("the document refers to what it does not contain: {message}")]
+    #[error("the document has an unresolved reference: {message}")]
     DanglingReference { message: String },
     #[error("validating data with the document may take too long: {why}")]
     TooCostly { why: String },
@@ -79,10 +80,10 @@ pub enum SchemaProblem {
     Invalid { pointer: String, message: String },
 }
 
-/// One violation of a schema by data.
+/// A schema violation in event data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// JSON pointer into the data; empty for the whole.
+    /// A JSON pointer into the data. Empty for the root.
     pub pointer: String,
     /// One line, of bounded length.
     pub message: String,
@@ -94,7 +95,7 @@ impl Violation {
     }
 }
 
-/// The reason for which data is refused.
+/// The reason why event data was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DataProblem {
     #[error("the event has no data, but its type has a schema")]
@@ -103,12 +104,12 @@ pub enum DataProblem {
     NotJson { message: String },
     #[error("the data is nested deeper than {levels} levels")]
     TooDeep { levels: usize },
-    /// Receivers differ in which of the values they read, and only one would have been validated.
-    #[error("the data has the member {name:?} twice in one object: give it one value")]
+    /// JSON parsers disagree on which duplicate wins, so a receiver might read a value that was not validated.
+    #[error("the data has the member {name:?} twice in one object: remove the duplicate")]
     MemberTwice { name: String },
     #[error(
-        "validating the data with its schema may take {steps} steps, and {STEPS_MAX} are allowed: send less data in one \
-         event, or a schema with fewer alternatives"
+        "validating the data with its schema may take {steps} steps, but the limit is {STEPS_MAX}: send less data in one \
+         event, or use a schema with fewer alternatives"
     )]
     TooCostly { steps: u64 },
     /// At least one, at most [`VIOLATIONS_MAX`].
@@ -116,27 +117,27 @@ pub enum DataProblem {
     Violations(Vec<Violation>),
 }
 
-/// A schema document ready to validate. Formats are checked, in every draft.
+/// A compiled schema. The `format` keyword is validated in every draft.
 pub struct CompiledSchema {
     validator: Validator<Borrowed>,
     cost: CostBound,
-    /// Does the document contain `anyOf` or `oneOf`? Their one violation holds all violations of all branches.
+    /// True if the document contains `anyOf` or `oneOf`, whose single violation includes those of all branches.
     has_branches: bool,
 }
 
-/// Compiles a document. Patterns must be of the linear-time kind: no look-around, no back-references.
+/// Compiles a schema document. Patterns must run in linear time, so look-around and backreferences are not supported.
 ///
-/// Takes time in proportion to the document: off the async threads for documents of tenants.
+/// Compilation time grows with the document size, so compile user-supplied documents on a blocking thread.
 ///
 /// # Errors
-/// If the document is too large, no JSON, no schema, refers to anything outside itself, or may take too long to compile or
-/// to validate ordinary data.
+/// If the document is too large, is not a valid JSON Schema, has external references, or could take too long to compile
+/// or to validate typical data.
 pub fn compile(document: &str) -> Result<CompiledSchema, SchemaProblem> {
     if document.len() > DOCUMENT_BYTES_MAX {
         return Err(SchemaProblem::TooLarge { size_bytes: document.len(), limit_bytes: DOCUMENT_BYTES_MAX });
     }
     let schema = parse(document).map_err(|error| SchemaProblem::NotJson { message: one_line(&error) })?;
-    // Before it is compiled: that may take for ever, too.
+    // Bound the cost first, because compilation itself could take arbitrarily long.
     let cost =
         CostBound::of(&schema).map_err(|excess| SchemaProblem::TooCostly { why: excess.to_string() })?;
     if let Some(Unresolved { reference, is_inside }) = &cost.unresolved {
@@ -156,7 +157,7 @@ pub fn compile(document: &str) -> Result<CompiledSchema, SchemaProblem> {
     Ok(CompiledSchema { validator, cost, has_branches })
 }
 
-/// Twilio's documents name a dialect of their own, which is draft 7 with annotations.
+/// Parses a schema document. Twilio's custom dialect is draft 7 plus annotations, so it is treated as draft 7.
 fn parse(document: &str) -> serde_json::Result<Value> {
     let mut schema: Value = serde_json::from_str(document)?;
     if let Some(dialect) = schema.get_mut("$schema").filter(|dialect| **dialect == TWILIO_DIALECT) {
@@ -166,8 +167,7 @@ fn parse(document: &str) -> serde_json::Result<Value> {
 }
 
 impl CompiledSchema {
-    /// # Errors
-    /// If the data is not JSON or violates the schema.
+    /// Validates event data against the schema. Also rejects data that is missing, is not JSON, or exceeds a limit.
     pub fn validate(&self, data: Data<'_>) -> Result<(), DataProblem> {
         let json = match data {
             Data::Text(text) => text,
@@ -193,30 +193,29 @@ impl CompiledSchema {
             return Ok(());
         }
         let violations = self.violations(&value, steps.saturating_mul(json.len() as u64));
-        // Validity and violations come from two walks of the same value. If the second finds nothing the event is still
-        // refused.
+        // Violations come from a second pass over the data. The event is rejected even if that pass reports none.
         match violations.is_empty() {
             true => Err(DataProblem::Violations(vec![Violation {
                 pointer: String::new(),
-                message: "the data does not match; it or the schema is too large to tell where".to_owned(),
+                message: "the data does not match the schema; the data or schema is too large to locate the violation".to_owned(),
             }])),
             false => Err(DataProblem::Violations(violations)),
         }
     }
 
-    /// Memory that the schema takes, about, its document not counted.
+    /// Returns the approximate memory used by the compiled schema, excluding its document.
     fn memory_bytes(&self) -> usize {
         usize::try_from(self.cost.memory_bytes).unwrap_or(usize::MAX)
     }
 
-    /// Most steps of the validation. Data that is small enough at a glance is not looked at.
+    /// Returns an upper bound on the validation steps. Walks the data only if the bound based on its size is too high.
     fn steps(&self, value: &Tree<'_>, data_bytes: usize) -> u64 {
-        let at_a_glance = self.cost.of_bytes(data_bytes);
-        if at_a_glance <= STEPS_MAX { at_a_glance } else { self.cost.of_data(&value.size()) }
+        let size_bound = self.cost.of_bytes(data_bytes);
+        if size_bound <= STEPS_MAX { size_bound } else { self.cost.of_data(&value.size()) }
     }
 
-    /// The first violations, within bounded memory: all that fit, else the first one, or none where the validator would
-    /// collect many for it.
+    /// Returns violations using bounded memory. If collecting all of them could exceed the limit, returns only the
+    /// first, or none if the schema has branches.
     fn violations(&self, value: &Tree<'_>, violations_bytes: u64) -> Vec<Violation> {
         if violations_bytes <= VIOLATIONS_BYTES_MAX {
             return self.validator.iter_errors(value).take(VIOLATIONS_MAX).map(violation).collect();
@@ -228,7 +227,7 @@ impl CompiledSchema {
     }
 }
 
-/// A name of a property counts too: the answer may be yes for a document without branches, never the reverse.
+/// Returns true if `anyOf` or `oneOf` appears as a key. Property names can cause false positives, which are harmless.
 fn has_branches(schema: &Value) -> bool {
     match schema {
         Value::Object(members) => members
@@ -245,10 +244,10 @@ impl fmt::Debug for CompiledSchema {
     }
 }
 
-/// Schemas compiled once and kept while they are in use, up to a number of bytes in memory.
+/// An LRU cache of compiled schemas with a memory limit.
 ///
-/// The key is the document's address, which the entry keeps alive. So a schema that was deleted and registered again
-/// under the same name never gets the validator of the old one.
+/// The key is the document's address, which the entry keeps alive. A schema that is deleted and registered again under
+/// the same name therefore never gets the old validator.
 #[derive(Debug)]
 pub struct SchemaCache {
     memory_bytes_max: usize,
@@ -275,7 +274,7 @@ impl SchemaCache {
         Self { memory_bytes_max, entries: RwLock::default(), clock: AtomicU64::new(0) }
     }
 
-    /// The cached validator, if there is one. Cheap.
+    /// Returns the cached validator without compiling.
     #[must_use]
     pub fn cached(&self, document: &Arc<str>) -> Option<Arc<CompiledSchema>> {
         let entries = self.entries.read();
@@ -284,10 +283,7 @@ impl SchemaCache {
         Some(entry.compiled.clone())
     }
 
-    /// The cached validator, or a new one, which takes as long as [`compile`].
-    ///
-    /// # Errors
-    /// As [`compile`].
+    /// Returns the cached validator, calling [`compile`] on a miss.
     pub fn compiled(&self, document: &Arc<str>) -> Result<Arc<CompiledSchema>, SchemaProblem> {
         if let Some(compiled) = self.cached(document) {
             return Ok(compiled);
@@ -329,7 +325,7 @@ fn address(document: &Arc<str>) -> usize {
     Arc::as_ptr(document).addr()
 }
 
-/// Refuses every resource that is not in the document itself.
+/// A retriever that rejects all external references.
 struct NothingOutside;
 
 impl Retrieve for NothingOutside {
@@ -359,7 +355,7 @@ fn violation(error: ValidationError<'_>) -> Violation {
     Violation { pointer: error.instance_path().as_str().to_owned(), message: one_line(&error) }
 }
 
-/// The text of `display` without control characters, cut to a bounded length while it is written.
+/// Formats `display` as one line without control characters. Stops formatting once the length limit is reached.
 fn one_line(display: &dyn fmt::Display) -> String {
     let mut line = Line { text: String::new(), room: MESSAGE_CHARS_MAX };
     if write!(line, "{display}").is_err() {

@@ -44,7 +44,7 @@ fn valid_data_passes_and_violations_name_their_pointer() {
 }
 
 #[test]
-fn data_that_is_not_json_or_too_deep_is_told_apart() {
+fn invalid_json_and_excessive_depth_have_distinct_errors() {
     let schema = compile("{}").unwrap();
     assert_eq!(schema.validate(Data::None), Err(DataProblem::Missing));
     assert!(matches!(schema.validate(Data::Proto(b"x")), Err(DataProblem::NotJson { .. })));
@@ -59,7 +59,7 @@ fn data_that_is_not_json_or_too_deep_is_told_apart() {
     assert!(schema.validate(Data::Text(&nested(100_000))).is_err());
 }
 
-/// Definitions `d0` and on, each of which is `link` of a reference to the next, and then `last`.
+/// Builds a chain of definitions `d0`, `d1`, … in which `link` wraps a reference to the next, ending with `last`.
 fn chain(links: usize, link: impl Fn(Value) -> Value, last: Value) -> Value {
     let next = |number: usize| link(json!({ "$ref": format!("#/$defs/d{}", number + 1) }));
     let definitions = (0..links).map(next).chain([last]).zip(0..);
@@ -110,7 +110,7 @@ fn no_chain_of_references_overflows_the_stack() {
 }
 
 #[test]
-fn documents_in_the_dialect_of_twilio_are_draft_7() {
+fn twilio_dialect_is_treated_as_draft_7() {
     let document = json!({ "$schema": TWILIO_DIALECT, "properties": { "to": { "type": "string", "identityType": "phone" } } });
     let schema = compile(&document.to_string()).unwrap();
     assert!(
@@ -121,7 +121,7 @@ fn documents_in_the_dialect_of_twilio_are_draft_7() {
 }
 
 #[test]
-fn references_that_leave_the_document_are_refused_by_name() {
+fn external_references_are_rejected_with_their_uri() {
     for uri in ["https://example.com/order.json", "file:///etc/passwd", "http://127.0.0.1:1/x"] {
         for document in
             [format!(r#"{{"$ref": "{uri}"}}"#), format!(r#"{{"properties": {{"a": {{"$ref": "{uri}"}}}}}}"#)]
@@ -145,7 +145,7 @@ fn a_document_may_refer_to_its_own_parts_by_id() {
 }
 
 #[test]
-fn bad_documents_are_refused_with_the_place() {
+fn invalid_documents_are_rejected_with_a_location() {
     assert!(matches!(compile("{"), Err(SchemaProblem::NotJson { .. })));
     assert!(matches!(compile(&" ".repeat(DOCUMENT_BYTES_MAX + 1)), Err(SchemaProblem::TooLarge { .. })));
     for (document, place) in [
@@ -163,7 +163,7 @@ fn bad_documents_are_refused_with_the_place() {
 }
 
 #[test]
-fn hostile_schemas_end() {
+fn hostile_schemas_terminate() {
     let huge = compile(r#"{"pattern": "((a{1,200}){1,200}){1,200}"}"#);
     assert!(matches!(huge, Err(SchemaProblem::Invalid { .. })), "{huge:?}");
     let evil = compile(r#"{"pattern": "^(a+)+$"}"#).unwrap();
@@ -185,7 +185,7 @@ fn messages_are_one_bounded_line() {
     assert!(!found[0].message.contains('\n'));
 }
 
-/// Violations of `data` from a thread with a deadline, so that a validator that never ends fails the test.
+/// Validates on a separate thread with a deadline, so that a nonterminating validator fails the test.
 fn violations_within_deadline(document: String, data: String) -> Vec<Violation> {
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     std::thread::spawn(move || sender.send(compile(&document).unwrap().validate(Data::Text(&data))));
@@ -196,7 +196,7 @@ fn violations_within_deadline(document: String, data: String) -> Vec<Violation> 
 }
 
 #[test]
-fn many_violations_of_large_data_are_told_by_the_first() {
+fn large_data_reports_only_the_first_violation() {
     let items = format!("[{}1]", "1,".repeat(130_000));
     let found = violations_within_deadline(r#"{"items": {"type": "string"}}"#.to_owned(), items.clone());
     assert_eq!(found.len(), 1);
@@ -215,7 +215,7 @@ fn many_violations_of_large_data_are_told_by_the_first() {
 }
 
 #[test]
-fn small_data_is_told_its_first_eight_violations() {
+fn small_data_reports_the_first_eight_violations() {
     let data = format!("[{}1]", "1,".repeat(1_000));
     let found = violations_within_deadline(r#"{"items": {"type": "string"}}"#.to_owned(), data);
     assert_eq!(found.len(), VIOLATIONS_MAX);
@@ -248,17 +248,17 @@ fn the_cache_compiles_once_and_stays_within_its_bytes() {
     let first = cache.compiled(&documents[0]).unwrap();
     assert!(Arc::ptr_eq(&first, &cache.compiled(&documents[0]).unwrap()));
     let second = cache.compiled(&documents[1]).unwrap();
-    assert!(!Arc::ptr_eq(&first, &second), "another document of the same text is another schema");
+    assert!(!Arc::ptr_eq(&first, &second), "a separate document with the same text is a separate entry");
     assert!(cache.cached(&documents[0]).is_some());
     cache.compiled(&documents[2]).unwrap();
-    assert!(cache.cached(&documents[1]).is_none(), "the one used longest ago goes");
+    assert!(cache.cached(&documents[1]).is_none(), "the least recently used entry is evicted");
     assert!(cache.cached(&documents[0]).is_some());
     assert_eq!(cache.entries.read().memory_bytes, 2 * memory_bytes);
 }
 
-/// The figures were measured as live bytes of the heap, each over 20 copies.
+/// The expected sizes are live heap bytes, measured over 20 copies of each schema.
 #[test]
-fn memory_of_a_compiled_schema_is_told_from_its_document() {
+fn memory_estimate_matches_measurements() {
     let properties = |count: usize, member: &str| {
         let members: Vec<_> = (0..count).map(|number| format!("\"p{number}\":{member}")).collect();
         format!("{{\"type\":\"object\",\"properties\":{{{}}}}}", members.join(","))
@@ -284,7 +284,7 @@ fn memory_of_a_compiled_schema_is_told_from_its_document() {
 }
 
 #[test]
-fn schemas_and_data_that_would_take_for_ever_are_refused_at_once() {
+fn overly_costly_schemas_and_data_are_rejected_immediately() {
     let doubling: String = (0..28)
         .map(|level| {
             let next = format!(r##"{{"$ref":"#/$defs/d{}"}}"##, level + 1);

@@ -1,7 +1,7 @@
-//! JSON data for validation: parsed once, texts borrowed from the event.
+//! A JSON tree for validation that borrows its strings from the event.
 //!
-//! A tree holds the same values as `serde_json::Value` for the same text, ordered by name. Two members of one name in an
-//! object are refused.
+//! It holds the same values as `serde_json::Value`, with object members sorted by name. Duplicate member names are
+//! rejected.
 
 use std::{borrow::Cow, cell::Cell, fmt};
 
@@ -15,9 +15,9 @@ use serde_json::{Number, Value};
 
 use crate::cost::DataSize;
 
-/// Values that one error repeats at most.
+/// Maximum number of values quoted in an error.
 const EXCERPT_VALUES_MAX: usize = 64;
-/// Bytes of one text that an error repeats at most.
+/// Maximum bytes of a string quoted in an error.
 const EXCERPT_TEXT_BYTES_MAX: usize = 256;
 
 #[derive(Debug, PartialEq)]
@@ -31,7 +31,7 @@ pub(crate) enum Tree<'a> {
     Object(Vec<(Cow<'a, str>, Tree<'a>)>),
 }
 
-/// The reason for which a text is not parsed.
+/// The reason why the input could not be parsed.
 #[derive(Debug)]
 pub(crate) enum ParseError {
     NotJson(serde_json::Error),
@@ -41,7 +41,7 @@ pub(crate) enum ParseError {
 }
 
 impl<'a> Tree<'a> {
-    /// Parses a text of at most `levels` levels of arrays and objects.
+    /// Parses JSON with at most `levels` levels of nested arrays and objects.
     pub(crate) fn parse(json: &'a str, levels: usize) -> Result<Self, ParseError> {
         let refused = Cell::new(None);
         let mut deserializer = serde_json::Deserializer::from_str(json);
@@ -51,7 +51,7 @@ impl<'a> Tree<'a> {
             .map_err(|error| refused.take().unwrap_or(ParseError::NotJson(error)))
     }
 
-    /// Values and texts by level.
+    /// Measures the values and strings at each nesting level.
     pub(crate) fn size(&self) -> DataSize {
         let mut size = DataSize::default();
         self.add_to(&mut size, 0, 0);
@@ -86,7 +86,7 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// The value as an error repeats it: whole if it is small, else its beginning.
+    /// Returns a possibly truncated copy of the value for use in an error.
     fn excerpt(&self, room: &mut usize) -> Value {
         *room = room.saturating_sub(1);
         match self {
@@ -124,9 +124,9 @@ fn text_excerpt(text: &str) -> String {
 
 #[derive(Clone, Copy)]
 struct Seed<'a> {
-    /// Levels that may still be opened.
+    /// The remaining nesting depth.
     levels: usize,
-    /// The reason for which JSON is refused, beside the parser's error.
+    /// Carries the specific rejection reason, which serde's error type cannot hold.
     refused: &'a Cell<Option<ParseError>>,
 }
 
@@ -399,7 +399,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tree_is_what_serde_makes_of_the_same_text() {
+    fn tree_matches_serde_json() {
         for text in [
             "null",
             " [1, -1, 1.5, 1e3, -0, 18446744073709551615, 1e-400, true, false] ",
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_json_or_too_deep_is_no_tree() {
+    fn invalid_or_too_deep_json_is_rejected() {
         for text in
             ["", "{", "[1,]", "nul", "1 2", "\"\u{1}\"", r#""\ud800""#, "1e999", r#"{1: 2}"#, "{\"a\"}"]
         {
@@ -448,7 +448,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn both_representations_are_judged_alike(data in any_json(), constant in any_json()) {
+        fn tree_and_serde_value_validate_identically(data in any_json(), constant in any_json()) {
             let schemas = [
                 json!({"const": constant}),
                 json!({"enum": [constant, data]}),

@@ -1,30 +1,32 @@
-//! The data that producers write by a schema: nothing that the schema does not mention. Pure.
+//! Computes the closed form of a schema, which allows only the properties that the schema mentions. This models the
+//! data that producers actually write.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-/// Keywords whose subschemas describe a value together with others.
+/// Keywords whose subschemas constrain a value in combination with other subschemas.
 const COMPOSING: [&str; 8] =
     ["$dynamicRef", "allOf", "oneOf", "not", "if", "dependentSchemas", "dependencies", "patternProperties"];
 /// Keywords that describe the members of a value.
 const OF_MEMBERS: [&str; 6] =
     ["properties", "required", "additionalProperties", "unevaluatedProperties", "minProperties", "items"];
-/// Keywords that a document has once, or that no value is validated by.
+/// Document-level keywords, which are omitted from copies.
 const OF_DOCUMENT: [&str; 5] = ["$schema", "$id", "id", "$defs", "definitions"];
 
-/// The targets of references that get a closed copy: other places may compose the original.
+/// Closed copies of `$ref` targets. The originals must stay open, because they may be composed elsewhere.
 struct ClosedCopies<'a> {
     document: &'a Value,
-    /// False if a reference may be relative to something else than the root, or a copy would repeat a name.
+    /// False if the document has nested ids or anchors. References might then not be relative to the root, and a copy
+    /// could duplicate a name.
     follows_references: bool,
-    /// Number of the copy, by JSON pointer.
+    /// Maps each target's JSON pointer to the number of its copy.
     numbers: BTreeMap<String, usize>,
     open: Vec<(usize, &'a Value)>,
 }
 
-/// The document with a ban on what it does not mention, wherever a subschema stands alone: a part of a composed schema describes
-/// other data than the whole.
+/// Returns the document with unmentioned properties forbidden in every standalone subschema. Composed subschemas stay
+/// open, because each describes only part of the data.
 pub(crate) fn closed(document: &Value) -> Value {
     let Value::Object(members) = document else { return document.clone() };
     let follows_references = !members.values().any(has_names);
@@ -62,7 +64,7 @@ impl ClosedCopies<'_> {
             if !has(&OF_MEMBERS) {
                 members.get_mut("$ref").into_iter().for_each(|reference| self.redirect(reference));
                 let branches = members.get_mut("anyOf").and_then(Value::as_array_mut);
-                // Data may have the members of several alternatives.
+                // Close only a sole structured branch, because data may combine the members of several alternatives.
                 let branches =
                     branches.filter(|all| all.iter().filter(|branch| may_have_members(branch)).count() == 1);
                 branches.into_iter().flatten().for_each(|branch| self.close(branch));
@@ -71,7 +73,7 @@ impl ClosedCopies<'_> {
         }
         if members.contains_key("properties") && !members.contains_key("additionalProperties") {
             members.insert("additionalProperties".to_owned(), Value::Bool(false));
-            // A required member is mentioned: forbidden, it would leave no data at all.
+            // Required properties count as mentioned. Forbidding one would make the schema unsatisfiable.
             let required = members.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
             if let Some(Value::Object(properties)) = members.get_mut("properties") {
                 for name in required.iter().filter_map(Value::as_str) {
@@ -110,7 +112,7 @@ fn name_of(number: usize) -> String {
     format!("as-written-{number}")
 }
 
-/// True if the value has an identifier or an anchor in it.
+/// Returns true if the value contains an id or anchor.
 fn has_names(value: &Value) -> bool {
     match value {
         Value::Object(members) => members.iter().any(|(keyword, member)| {
