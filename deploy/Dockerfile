@@ -1,6 +1,6 @@
-# A small, non-root image: the program, its C library, certificates. No shell.
+# Builds a minimal non-root image that contains the binary, its C library and CA certificates, but no shell.
 #   docker build -f deploy/Dockerfile -t fanfare --build-arg FANFARE_COMMIT=$(git rev-parse --short HEAD) .
-#   docker run --rm -v fanfare:/var/lib/fanfare fanfare init      # once: founds the node, prints the first key
+#   docker run --rm -v fanfare:/var/lib/fanfare fanfare init      # run once; prints the first API key
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .

@@ -1,7 +1,7 @@
-# One node, its data in a volume. Works with docker compose and docker-compose 1.29.
-# Once, to found the node; it prints the first account's key:
+# A single-node deployment that stores its data in a volume. Works with docker compose and docker-compose 1.29.
+# Initialize the node once. This prints the first account's API key:
 #   docker compose -f deploy/compose.one-node.yaml run --rm fanfare init
-# Then, and after every change:
+# Start the node, or apply changes to this file:
 #   docker compose -f deploy/compose.one-node.yaml up
 services:
   fanfare:
@@ -15,8 +15,8 @@ services:
     security_opt: ["no-new-privileges:true"]
     environment:
       FANFARE_LISTEN__GRPC: "0.0.0.0:7070"
-      # The port is published on the host's loopback only. To open it further, mount a certificate and its key, and name
-      # them instead: FANFARE_LISTEN__TLS__CERTIFICATE, FANFARE_LISTEN__TLS__PRIVATE_KEY.
+      # Ports are published only on the host's loopback interface. Before you expose them, mount a certificate and key
+      # and replace this setting with FANFARE_LISTEN__TLS__CERTIFICATE and FANFARE_LISTEN__TLS__PRIVATE_KEY.
       FANFARE_LISTEN__ALLOW_PLAINTEXT: "true"
     ports:
       - "127.0.0.1:7070:7070"

@@ -1,8 +1,8 @@
-# A cluster of three nodes on one machine, and a receiver to deliver to. Works with docker compose and docker-compose 1.29.
+# A three-node cluster and a test receiver on one machine. Works with docker compose and docker-compose 1.29.
 #   fanfare cluster certs --dir deploy/certificates node-1 node-2 node-3
 #   chmod -R a+rX deploy/certificates/node-*    # the containers run as another user; the parent directory stays private
 #   docker compose -f deploy/compose.yaml up --detach
-# The operator's key, which the first node has made:
+# Print the operator's API key, which the first node creates:
 #   docker compose -f deploy/compose.yaml exec node-1 fanfare account first-key
 x-node: &node
   image: fanfare
@@ -29,10 +29,10 @@ x-settings: &settings
   FANFARE_CLUSTER__TLS__AUTHORITIES: /etc/fanfare/peers/ca.crt
   FANFARE_LISTEN__PEERS: "0.0.0.0:7071"
   FANFARE_LISTEN__GRPC: "0.0.0.0:7070"
-  # The ports are published on the host's loopback only. To open them further, mount a certificate and its key, and name
-  # them instead: FANFARE_LISTEN__TLS__CERTIFICATE, FANFARE_LISTEN__TLS__PRIVATE_KEY.
+  # Ports are published only on the host's loopback interface. Before you expose them, mount a certificate and key
+  # and replace this setting with FANFARE_LISTEN__TLS__CERTIFICATE and FANFARE_LISTEN__TLS__PRIVATE_KEY.
   FANFARE_LISTEN__ALLOW_PLAINTEXT: "true"
-  # For the receiver below, which is in a network of Docker's: leave both out for receivers on the internet.
+  # These two settings allow delivery to the receiver below. Remove them if your endpoints are on the internet.
   FANFARE_DELIVERY__ALLOW_CIDRS: '["172.16.0.0/12", "192.168.0.0/16"]'
   FANFARE_DELIVERY__ALLOW_HTTP: "true"
 
@@ -67,7 +67,7 @@ services:
       - node-3:/var/lib/fanfare
       - {type: bind, source: ./certificates/node-3, target: /etc/fanfare/peers, read_only: true}
 
-  # Prints what sinks send to http://receiver:7079/webhook. To see events being held:
+  # Prints the requests that sinks send to http://receiver:7079/webhook. To simulate an outage and watch events queue:
   #   curl -X POST 'http://127.0.0.1:7079/control/fail?status=503'
   receiver:
     <<: *node

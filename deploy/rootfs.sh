@@ -1,18 +1,19 @@
 #!/bin/sh
-# Collects what the program needs at run time: FOLDER/root with itself, its shared libraries, certificates and one
-# user; FOLDER/data, the empty data directory, apart because the image gives it to that user.
-#   deploy/rootfs.sh PROGRAM FOLDER
+# Assembles the container image's file system.
+#   deploy/rootfs.sh BINARY FOLDER
+# FOLDER/root gets the binary, its shared libraries, CA certificates and one user. FOLDER/data is the empty data
+# directory. It is separate because the image copies it with that user as the owner.
 set -eu
-program=$1
+binary=$1
 rm -rf "$2"
 mkdir -p "$2/data"
 touch "$2/data/.keep"
 folder=$2/root
 mkdir -p "$folder/usr/bin" "$folder/etc/ssl/certs"
-cp "$program" "$folder/usr/bin/fanfare"
+cp "$binary" "$folder/usr/bin/fanfare"
 strip --strip-debug "$folder/usr/bin/fanfare"
-# The loader and the libraries, at the paths where the program looks for them; name look-ups load two more.
-libraries=$(ldd "$program" | grep -o '/[^ ]*')
+# Copy the loader and shared libraries to their original paths, plus those that name resolution loads at run time.
+libraries=$(ldd "$binary" | grep -o '/[^ ]*')
 for library in $libraries $(dirname "$(echo "$libraries" | grep 'libc\.so')")/libnss_dns.so.2 \
     $(dirname "$(echo "$libraries" | grep 'libc\.so')")/libnss_files.so.2 \
     $(dirname "$(echo "$libraries" | grep 'libc\.so')")/libresolv.so.2; do

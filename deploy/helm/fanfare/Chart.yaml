@@ -1,6 +1,6 @@
 apiVersion: v2
 name: fanfare
-description: An event-streaming broker that delivers to webhooks and Amazon Kinesis. Three nodes, no other service.
+description: A self-hosted event broker that delivers to webhooks and Amazon Kinesis, with no external dependencies.
 type: application
 version: 0.1.0
 appVersion: "0.1.0"

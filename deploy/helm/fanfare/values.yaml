@@ -1,33 +1,39 @@
-# Nodes of the cluster: 3, or 1 to try things out. It stays as it is installed.
+# Number of nodes: 3 for a cluster, or 1 for evaluation. You cannot change it after installation.
 replicaCount: 3
 
 image:
   repository: fanfare
-  tag: ""                   # the chart's appVersion
-  digest: ""                # such as sha256:..., in place of the tag
+  # Defaults to the chart's appVersion.
+  tag: ""
+  # Image digest, such as sha256:... If set, it overrides the tag.
+  digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Settings of the nodes, named as in deploy/config.example.toml:
+# Node settings, as described in deploy/config.example.toml. For example:
 #   config:
 #     storage: {retention: 8h}
 #     delivery: {allow_cidrs: [10.20.0.0/16]}
-# Of cluster and listen, the chart sets the addresses and certificates.
+# The chart sets the addresses and certificates in the `cluster` and `listen` sections for you.
 config: {}
-# Further variables of the container, for what comes from a secret, such as FANFARE_SINKS__PROXY__URL.
+# Additional environment variables. Use these for settings that come from a Secret, such as FANFARE_SINKS__PROXY__URL.
 extraEnv: []
 
 peers:
   tls:
-    mode: strict            # strict, permissive or off. permissive is the way from one to the other, by two upgrades
-    # Secret with tls.crt, tls.key and ca.crt. The certificate names the host of each node: RELEASE-0.RELEASE-peers, -1, -2.
-    # Create the files with `fanfare cluster certs`. Do not use the CA for anything else.
+    # TLS between nodes: strict, permissive or off. To switch between off and strict, upgrade to permissive first.
+    mode: strict
+    # Secret with tls.crt, tls.key and ca.crt. The certificate must be valid for the host name of every node:
+    # RELEASE-0.RELEASE-peers, RELEASE-1.RELEASE-peers and RELEASE-2.RELEASE-peers. Do not use the CA for anything else.
+    # `fanfare cluster certs` generates suitable files.
     existingSecret: ""
 
 clients:
   tls:
-    existingSecret: ""      # with tls.crt and tls.key; the certificate names the hosts that clients use
-  allowPlaintext: false     # without a certificate: API keys cross the cluster's network in clear
+    # Secret with tls.crt and tls.key. The certificate must be valid for the host names that clients use.
+    existingSecret: ""
+  # Allows clients to connect without TLS. API keys then cross the Kubernetes network unencrypted.
+  allowPlaintext: false
 
 service:
   type: ClusterIP
@@ -35,35 +41,40 @@ service:
   annotations: {}
 
 persistence:
-  size: 100Gi               # of each node; compare config.storage.retention_bytes, which is for each of 12 partitions
-  storageClass: ""          # the cluster's default
-  encryptionKeysSecret: ""  # with `keys`, a file as node.encryption_keys_file in deploy/config.example.toml takes it
+  # Volume size per node. Note that config.storage.retention_bytes applies to each partition (12 by default).
+  size: 100Gi
+  # Defaults to the Kubernetes cluster's default storage class.
+  storageClass: ""
+  # Secret whose `keys` entry holds the encryption keys. See node.encryption_keys_file in deploy/config.example.toml.
+  encryptionKeysSecret: ""
 
 resources: {}
-terminationGracePeriodSeconds: 60    # at least config.delivery.drain_timeout and 30 more
+# Must be at least 30 seconds longer than config.delivery.drain_timeout.
+terminationGracePeriodSeconds: 60
 
-# Nodes of the broker on one machine: required (never), preferred (rather not), none.
+# Whether Fanfare nodes must run on separate machines: required, preferred or none.
 podAntiAffinity: required
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podAnnotations: {}
 podLabels: {}
-# Service account whose AWS role Kinesis sinks use. The pods get no token of the Kubernetes API.
+# Service account whose AWS role Kinesis sinks use. No Kubernetes API token is mounted in the pods.
 serviceAccountName: ""
 
 networkPolicy:
   enabled: true
-  # Pods and networks that may publish, read and control, as `from` of a NetworkPolicy. []: all.
+  # Pods and networks that may use the public API, as a NetworkPolicy `from` list. [] allows all.
   clients: []
-  # Pods and networks that may read metrics, as `from`. []: all.
+  # Pods and networks that may read metrics, as a NetworkPolicy `from` list. [] allows all.
   monitoring: []
-  # Rules of egress to sinks, besides DNS and the other nodes. {}: everywhere.
+  # Egress rules for sinks. DNS and peer traffic are always allowed. The rule {} allows all destinations.
   sinks:
     - {}
 
 metrics:
   serviceMonitor:
-    enabled: false          # needs the Prometheus operator
+    # Requires the Prometheus Operator.
+    enabled: false
     interval: 30s
     labels: {}

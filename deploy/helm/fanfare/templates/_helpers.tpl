@@ -21,7 +21,8 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end -}}
 {{- end }}
 
-{{- /* Variables of a configuration tree: {storage: {retention: 8h}} is FANFARE_STORAGE__RETENTION. JSON is TOML here. */ -}}
+{{- /* Converts settings to environment variables: {storage: {retention: 8h}} becomes FANFARE_STORAGE__RETENTION.
+Values are encoded as JSON, which is also valid TOML for these types. */ -}}
 {{- define "fanfare.settings" -}}
 {{- range $key, $value := .tree }}
 {{- $name := printf "%s%s" $.prefix (upper $key) }}
@@ -48,7 +49,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 - name: FANFARE_LISTEN__ALLOW_PLAINTEXT
   value: "true"
 {{- else }}
-{{- fail "API keys would cross the network in clear: name a certificate with clients.tls.existingSecret, or set clients.allowPlaintext=true" }}
+{{- fail "API keys would cross the network unencrypted: set clients.tls.existingSecret to a TLS Secret, or set clients.allowPlaintext=true" }}
 {{- end }}
 {{- if .Values.persistence.encryptionKeysSecret }}
 - name: FANFARE_NODE__ENCRYPTION_KEYS_FILE
@@ -75,7 +76,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
   value: "true"
 {{- end }}
 {{- if ne .Values.peers.tls.mode "off" }}
-{{- $secret := required "name the secret of the nodes' certificates with peers.tls.existingSecret, or set peers.tls.mode=off" .Values.peers.tls.existingSecret }}
+{{- $secret := required "TLS between nodes requires certificates: set peers.tls.existingSecret to the Secret that holds them, or set peers.tls.mode=off" .Values.peers.tls.existingSecret }}
 - name: FANFARE_CLUSTER__TLS__CERTIFICATE
   value: /etc/fanfare/peers/tls.crt
 - name: FANFARE_CLUSTER__TLS__PRIVATE_KEY

@@ -1,5 +1,5 @@
 {{- $name := include "fanfare.name" . }}
-# For clients: nodes that are ready.
+# Routes client traffic to the nodes that are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -17,7 +17,7 @@ spec:
       targetPort: grpc
       appProtocol: {{ if .Values.clients.tls.existingSecret }}https{{ else }}kubernetes.io/h2c{{ end }}
 ---
-# For the nodes among themselves, which have to find each other before they are ready, and for monitoring.
+# Headless Service for peer traffic and monitoring. Nodes must be able to resolve each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -11,7 +11,7 @@ metadata:
 spec:
   replicas: {{ .Values.replicaCount }}
   serviceName: {{ $name }}-peers
-  # The nodes found the cluster together: none is ready before all three run.
+  # The nodes bootstrap the cluster together, so none becomes ready until all three are running.
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
@@ -83,9 +83,9 @@ spec:
             - {name: grpc, containerPort: 7070}
             - {name: peers, containerPort: 7071}
             - {name: admin, containerPort: 7072}
-          # The node takes connections until the services of all machines have forgotten it.
+          # Keep accepting connections until every machine has removed this pod from the Service endpoints.
           lifecycle: {preStop: {sleep: {seconds: 5}}}
-          # A quarter of an hour for a start that replays much.
+          # Allow 15 minutes for a startup that has a lot of log to replay.
           startupProbe:
             httpGet: {path: /startupz, port: admin}
             periodSeconds: 5
