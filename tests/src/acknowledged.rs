@@ -1,4 +1,4 @@
-//! Producers that remember what was acknowledged, and what has to be true of it afterwards.
+//! Producers that record which events were acknowledged, and checks that those events were stored and delivered.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,16 +24,17 @@ use crate::{
     receiver::Receiver,
 };
 
-/// Longer than a fail-over takes.
+/// The timeout of a publish request. It is longer than a failover takes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const SOON: Duration = Duration::from_secs(5);
-/// Pause after a refusal.
+/// The delay before a failed publish is retried.
 const RETRY: Duration = Duration::from_millis(5);
 
-/// Id and position of the event that was acknowledged last.
+/// The ID and position of the most recently acknowledged event.
 pub type Newest = Option<(String, Position)>;
 
-/// Producers of numbered events, each with keys of its own. A key has one event at a time, sent until it is acknowledged.
+/// A group of producers that publish numbered events, each with its own keys. Each key has one event in flight at a
+/// time, which is retried until it is acknowledged.
 pub struct Producers {
     acknowledged: Arc<Mutex<BTreeMap<String, Position>>>,
     newest: watch::Sender<Newest>,
@@ -44,14 +45,14 @@ pub struct Producers {
     tasks: JoinSet<()>,
 }
 
-/// Acknowledgements since a moment.
+/// Acknowledgement statistics for a period of time.
 #[derive(Clone, Copy, Debug)]
 pub struct Flow {
     begin: Instant,
     last: Instant,
-    /// The longest time without one.
+    /// The longest gap between acknowledgements.
     pub pause: Duration,
-    /// Their number in the first 5 s.
+    /// The number of acknowledgements in the first 5 seconds.
     pub soon: usize,
 }
 
@@ -72,13 +73,13 @@ impl Flow {
 }
 
 impl Producers {
-    /// Starts `count` producers. Each has one of `clients`, and tries an event with the next ones after a failure.
+    /// Starts `count` producers. Each starts with one of `clients` and retries with the next one after a failure.
     #[must_use]
     pub fn start(count: usize, event_type: &'static str, clients: Vec<Client>) -> Self {
         Self::start_at_pace(Duration::ZERO, 1, count, event_type, clients)
     }
 
-    /// The same with a rest between the requests of a producer, and with `batch_events` keys in each request.
+    /// Like [`Self::start`], but sends `batch_events` keys per request and waits for `rest` between requests.
     #[must_use]
     pub fn start_at_pace(
         rest: Duration,
@@ -111,21 +112,18 @@ impl Producers {
         producers
     }
 
-    /// Has the producers go on with these.
+    /// Replaces the clients that the producers use.
     pub fn use_clients(&self, clients: Vec<Client>) {
         self.clients.send_replace(clients);
     }
 
-    /// Closed when the producers have finished.
+    /// Subscribes to the most recently acknowledged event. The channel closes when the producers finish.
     #[must_use]
     pub fn newest(&self) -> watch::Receiver<Newest> {
         self.newest.subscribe()
     }
 
-    /// Waits until so many events are acknowledged in all.
-    ///
-    /// # Errors
-    /// If that takes too long.
+    /// Waits up to `deadline` until a total of `events` have been acknowledged.
     pub async fn reach(&self, events: usize, deadline: Duration) -> anyhow::Result<()> {
         eventually("acknowledgements", deadline, async || {
             let acknowledged = self.count();
@@ -135,22 +133,19 @@ impl Producers {
         .await
     }
 
-    /// The longest time without an acknowledgement since the last call.
+    /// Returns the longest gap between acknowledgements since the previous call.
     #[must_use]
     pub fn longest_pause(&self) -> Duration {
         self.flow().pause
     }
 
-    /// The acknowledgements since the last call of this or of [`Self::longest_pause`].
+    /// Returns the statistics since the previous call to this method or [`Self::longest_pause`].
     #[must_use]
     pub fn flow(&self) -> Flow {
         std::mem::replace(&mut *self.flow.lock(), Flow::begin())
     }
 
-    /// Lets so much time pass, and waits until `events` more are acknowledged after it.
-    ///
-    /// # Errors
-    /// If that takes longer than `deadline` after the time.
+    /// Sleeps for `time`, then waits up to `deadline` for `events` more acknowledgements.
     pub async fn go_on(&self, time: Duration, events: usize, deadline: Duration) -> anyhow::Result<()> {
         sleep(time).await;
         self.reach(self.count() + events, deadline).await
@@ -161,22 +156,19 @@ impl Producers {
         self.acknowledged.lock().len()
     }
 
-    /// Attempts that were refused, broken or not answered in time; their events were sent again.
+    /// Returns the number of publish attempts that failed or timed out and were retried.
     #[must_use]
     pub fn failures(&self) -> usize {
         self.failures.load(Ordering::Relaxed)
     }
 
-    /// The partition of the events: those of one account are in one. None before the first acknowledgement.
+    /// Returns the partition that holds all of the account's events, or `None` before the first acknowledgement.
     #[must_use]
     pub fn partition(&self) -> Option<u32> {
         self.acknowledged.lock().values().next().map(|position| position.partition)
     }
 
-    /// Ends the producers; the positions of all acknowledged events, by id.
-    ///
-    /// # Errors
-    /// If a producer has panicked.
+    /// Stops the producers and returns the position of every acknowledged event, keyed by ID.
     pub async fn finish(mut self) -> anyhow::Result<BTreeMap<String, Position>> {
         self.stop.store(true, Ordering::Relaxed);
         while let Some(producer) = self.tasks.join_next().await {
@@ -230,7 +222,7 @@ impl Producer {
         }
     }
 
-    /// Answers the events that have no position.
+    /// Records the events that have a position and returns the others.
     fn note_acknowledged(
         &self,
         events: Vec<CloudEvent>,
@@ -251,7 +243,7 @@ impl Producer {
     }
 }
 
-/// A position for each event that was stored; none at all if the call failed.
+/// Returns the position of each event that was stored, or `None` if the whole request failed.
 async fn publish(client: &Client, events: &[CloudEvent]) -> Option<Vec<Option<Position>>> {
     if let [only] = events {
         return Some(vec![Some(client.publish(only.clone()).await.ok()?.position.expect("a position"))]);
@@ -264,20 +256,14 @@ async fn publish(client: &Client, events: &[CloudEvent]) -> Option<Vec<Option<Po
     )
 }
 
-/// Every acknowledged event is stored once, at the position that was acknowledged.
-///
-/// # Errors
-/// If one is not.
+/// Checks that every acknowledged event is stored exactly once, at the acknowledged position.
 pub async fn check_stored(client: &Client, acknowledged: &BTreeMap<String, Position>) -> anyhow::Result<()> {
     let wrong = find_misplaced(client, acknowledged).await?;
-    ensure!(wrong.is_empty(), "{} events are wrong in the log, the first: {}", wrong.len(), wrong[0]);
+    ensure!(wrong.is_empty(), "{} events are duplicated or misplaced; first: {}", wrong.len(), wrong[0]);
     Ok(())
 }
 
-/// A line for each event that is stored twice, and for each acknowledged one that is not where it was said to be.
-///
-/// # Errors
-/// If the log cannot be read.
+/// Returns a message for each event that is stored twice or is not at its acknowledged position.
 pub async fn find_misplaced(
     client: &Client,
     acknowledged: &BTreeMap<String, Position>,
@@ -298,16 +284,13 @@ pub async fn find_misplaced(
     Ok(wrong)
 }
 
-/// Waits until the receiver has every acknowledged event.
-///
-/// # Errors
-/// If that takes too long.
+/// Waits up to `deadline` until the receiver has every acknowledged event.
 pub async fn check_delivered(
     receiver: &Receiver,
     acknowledged: &BTreeMap<String, Position>,
     deadline: Duration,
 ) -> anyhow::Result<()> {
-    eventually("delivery of everything acknowledged", deadline, async || {
+    eventually("delivery of all acknowledged events", deadline, async || {
         let delivered: BTreeSet<String> = receiver.delivered().into_iter().map(|event| event.id).collect();
         let missing = acknowledged.keys().filter(|id| !delivered.contains(*id)).count();
         ensure!(missing == 0, "{missing} of {} are missing", acknowledged.len());
@@ -316,10 +299,7 @@ pub async fn check_delivered(
     .await
 }
 
-/// Waits until the subscription has delivered all that it matched, and nothing else became of any event.
-///
-/// # Errors
-/// If that takes too long.
+/// Waits up to `deadline` until the subscription has delivered every event that it matched.
 pub async fn check_settled(client: &Client, subscription: &str, deadline: Duration) -> anyhow::Result<()> {
     eventually("an empty backlog", deadline, async || {
         let stats = client.stats(subscription).await?;
@@ -330,17 +310,14 @@ pub async fn check_settled(client: &Client, subscription: &str, deadline: Durati
     .await
 }
 
-/// First deliveries of each key came in the order of its events. The number of repeats.
-///
-/// # Errors
-/// If an event came before an earlier one of its key.
+/// Checks that the first deliveries of each key arrived in order, and returns the number of redeliveries.
 pub fn check_order(receiver: &Receiver) -> anyhow::Result<usize> {
     let (late, repeats) = find_late(receiver);
-    ensure!(late.is_empty(), "{} events came after later ones, the first: {}", late.len(), late[0]);
+    ensure!(late.is_empty(), "{} events were delivered out of order; first: {}", late.len(), late[0]);
     Ok(repeats)
 }
 
-/// Events whose first delivery came after that of a later event of their key, and the number of repeats.
+/// Returns the events that were first delivered after a later event of the same key, and the number of redeliveries.
 #[must_use]
 pub fn find_late(receiver: &Receiver) -> (Vec<String>, usize) {
     let (mut seen, mut last, mut late) = (BTreeSet::new(), BTreeMap::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! Three real nodes on loopback that found a cluster together.
+//! A cluster of three node processes on loopback.
 
 use std::net::{Ipv4Addr, TcpListener};
 
@@ -7,19 +7,16 @@ use tempfile::TempDir;
 
 use crate::node::Node;
 
-/// Three nodes and their directories.
+/// Three nodes and their data directories.
 pub struct Cluster {
     pub nodes: Vec<Node>,
-    /// Addresses of their peer ports.
+    /// The peer address of each node.
     pub addresses: [String; 3],
     _folder: TempDir,
 }
 
 impl Cluster {
-    /// Starts three nodes on fresh directories, at once, and waits until each is ready. `settings` are for all of them.
-    ///
-    /// # Errors
-    /// If one of them does not become ready.
+    /// Starts three nodes concurrently with the same `settings`, and waits until all of them are ready.
     pub async fn start(settings: &[(&str, &str)]) -> anyhow::Result<Self> {
         let folder = tempfile::tempdir()?;
         let addresses = free_addresses()?;
@@ -40,16 +37,13 @@ impl Cluster {
         Ok(Self { nodes: vec![first, second, third], addresses, _folder: folder })
     }
 
-    /// The key that the first node in the order of addresses has made for the cluster.
-    ///
-    /// # Errors
-    /// If there is none.
+    /// Returns the API key that the node with the lowest address created during bootstrap.
     pub fn key(&self) -> anyhow::Result<String> {
-        self.nodes.iter().find_map(|node| node.key().ok()).context("a node has made the first key")
+        self.nodes.iter().find_map(|node| node.key().ok()).context("no node has a first-key file")
     }
 }
 
-/// Ports that are free now: the nodes have to know each other's before they start.
+/// Returns three addresses with currently unused ports. The nodes need each other's addresses before they start.
 fn free_addresses() -> anyhow::Result<[String; 3]> {
     let listeners = [(); 3].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
     let mut addresses = Vec::new();

@@ -1,12 +1,12 @@
-//! Chance that comes from one number, which a suite prints.
+//! A seeded random number generator.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Odd, so that every state comes once before one comes again.
+/// The state increment. It is odd, so the generator visits every state before it repeats.
 const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// Shared by tasks, so the order of their throws is the machine's: a seed gives the same plan and the same odds, not the
-/// same run.
+/// A generator that tasks can share. The order in which they draw depends on scheduling, so a seed reproduces the test
+/// plan and the probabilities, but not the exact run.
 #[derive(Debug)]
 pub struct Dice(AtomicU64);
 
@@ -16,7 +16,7 @@ impl Dice {
         Self(AtomicU64::new(seed))
     }
 
-    /// A number below `end`, which is not 0 (`SplitMix64`).
+    /// Returns a number in `0..end`, using `SplitMix64`. `end` must not be 0.
     pub fn below(&self, end: u64) -> u64 {
         let mut mixed = self.0.fetch_add(STEP, Ordering::Relaxed).wrapping_add(STEP);
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -24,7 +24,7 @@ impl Dice {
         (mixed ^ (mixed >> 31)) % end
     }
 
-    /// True in so many of a hundred cases.
+    /// Returns `true` with a probability of `percent` percent.
     pub fn happens(&self, percent: u64) -> bool {
         self.below(100) < percent
     }

@@ -1,4 +1,4 @@
-//! A small disk of a test's own: in memory, in a mount namespace that nobody else sees.
+//! A small in-memory disk in a private mount namespace.
 
 use std::{
     io::{BufRead, BufReader},
@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
-/// Gone when it is dropped. What uses it must have ended before.
+/// A tmpfs mount that is removed on drop. Stop any process that uses it first.
 pub struct Disk {
     holder: Child,
     path: PathBuf,
@@ -17,10 +17,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// A disk of this size. Linux, as root.
-    ///
-    /// # Errors
-    /// If this process may not mount anything.
+    /// Mounts a disk of the given size. Requires root on Linux.
     pub fn new(mebibytes: u32) -> anyhow::Result<Self> {
         let mount_point = tempfile::tempdir()?;
         let mount = format!(
@@ -37,26 +34,23 @@ impl Disk {
         let inside = mount_point.path().strip_prefix("/")?;
         let path = Path::new("/proc").join(holder.id().to_string()).join("root").join(inside);
         let disk = Self { holder, path, mount_point };
-        ensure!(
-            said == "mounted\n",
-            "a small disk cannot be mounted: run this suite as root, with CAP_SYS_ADMIN"
-        );
+        ensure!(said == "mounted\n", "cannot mount a tmpfs: run this suite as root with CAP_SYS_ADMIN");
         Ok(disk)
     }
 
-    /// Path for every process of this user.
+    /// Returns the disk's path as seen from outside its namespace.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Path for processes of the disk's namespace.
+    /// Returns the disk's path as seen from inside its namespace.
     #[must_use]
     pub fn inside(&self) -> &Path {
         self.mount_point.path()
     }
 
-    /// Starts `program` in its namespace, under the process id of the command itself.
+    /// Returns a command that runs `program` in the disk's namespace. `nsenter` does not fork, so the PID is the same.
     #[must_use]
     pub fn command(&self, program: &Path) -> Command {
         let mut command = Command::new("nsenter");
@@ -67,7 +61,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         if self.holder.kill().is_ok() {
             self.holder.wait().ok();
         }

@@ -1,5 +1,5 @@
-//! The receiver's own ledger of one subscription: every event of every request in order of arrival, and the checks that
-//! need nothing else but what producers had acknowledged and what the node lists as dead letters.
+//! A record of every event that a receiver got for one subscription, in arrival order, and checks that compare it with
+//! the acknowledged events and the dead-letter queue.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,23 +10,23 @@ use std::{
 
 use anyhow::{Context, ensure};
 
-/// An event of a suite: its key, and its number among the events of that key, in the order of publishing.
+/// Identifies a test event by its key and its sequence number within that key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EventName {
     pub key: u32,
     pub number: u32,
 }
 
-/// The answer of the receiver to one event.
+/// The receiver's response to one event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Taken, and said so.
+    /// Accepted, with a success response.
     Accepted,
-    /// Taken, and said so when the node may have stopped waiting.
+    /// Accepted, but the response may have arrived after the node's timeout.
     AcceptedLate,
-    /// Taken, but the node was told otherwise, or nothing.
+    /// Accepted, but the node received an error or no response.
     AcceptedUnheard,
-    /// Refused for good.
+    /// Rejected permanently.
     Rejected,
     Failed,
 }
@@ -35,32 +35,32 @@ pub enum Answer {
 #[derive(Clone, Copy, Debug)]
 pub struct Receipt {
     pub event: EventName,
-    /// Time of arrival, since the receivers started.
+    /// The arrival time, relative to the start of the receivers.
     pub at: Duration,
-    /// Number of the node's process that sent it.
+    /// The node process that sent the event. The number increases with each restart.
     pub life: u32,
     pub answer: Answer,
 }
 
-/// All that one subscription was sent.
+/// Everything that was sent for one subscription.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     pub receipts: Vec<Receipt>,
     pub requests: u64,
 }
 
-/// A time in which a subscription is paused or gone.
+/// A period during which a subscription is paused or deleted.
 #[derive(Clone, Copy, Debug)]
 pub struct Silence {
-    /// The node says so. No event that is published later may come.
+    /// When the node acknowledged the change. Events published after this must not arrive.
     pub acknowledged: Duration,
-    /// Requests that were on their way have been read. No event at all may come.
+    /// When all in-flight requests had been read. No events may arrive after this.
     pub complete: Duration,
     pub ends: Duration,
 }
 
 impl Ledger {
-    /// The first acceptance of each event.
+    /// Returns the time at which each event was first accepted.
     #[must_use]
     pub fn accepted(&self) -> BTreeMap<EventName, Duration> {
         let mut accepted = BTreeMap::new();
@@ -70,16 +70,13 @@ impl Ledger {
         accepted
     }
 
-    /// Acceptances beyond the first.
+    /// Returns the number of duplicate acceptances.
     #[must_use]
     pub fn repeats(&self) -> usize {
         self.receipts.iter().filter(|receipt| receipt.is_accepted()).count() - self.accepted().len()
     }
 
-    /// Every published event was taken or is a dead letter, and nothing else came.
-    ///
-    /// # Errors
-    /// If one is missing, or was never published.
+    /// Checks that every published event was accepted or dead-lettered, and that no other event arrived.
     pub fn check_complete(
         &self,
         published: &BTreeSet<EventName>,
@@ -90,14 +87,11 @@ impl Ledger {
         let missing: Vec<_> = published.iter().filter(|event| !is_settled(event)).collect();
         ensure!(missing.is_empty(), "{} events were skipped, first {}", missing.len(), missing[0]);
         let unknown = self.receipts.iter().find(|receipt| !published.contains(&receipt.event));
-        ensure!(unknown.is_none(), "an event came that was not published: {unknown:?}");
+        ensure!(unknown.is_none(), "received an event that was not published: {unknown:?}");
         Ok(())
     }
 
-    /// Events of one key are taken for the first time in their order.
-    ///
-    /// # Errors
-    /// If a later one was taken before.
+    /// Checks that the events of each key were first accepted in order.
     pub fn check_order(&self) -> anyhow::Result<()> {
         let mut newest = BTreeMap::new();
         let mut seen = BTreeSet::new();
@@ -107,7 +101,7 @@ impl Ledger {
                 let before = newest.insert(key, number);
                 ensure!(
                     before.is_none_or(|before| before < number),
-                    "{} was taken after number {before:?} of its key",
+                    "{} was accepted after number {before:?} of the same key",
                     receipt.event
                 );
             }
@@ -115,10 +109,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// The dead letters are the events that the receiver refused for good, and it took none of them.
-    ///
-    /// # Errors
-    /// If an event was given up that might have passed, was both taken and given up, or is in neither place.
+    /// Checks that the dead letters are exactly the events that the receiver rejected and never accepted.
     pub fn check_letters(&self, letters: &BTreeSet<EventName>) -> anyhow::Result<()> {
         let accepted = self.accepted();
         let both = letters.iter().find(|event| accepted.contains_key(event));
@@ -126,16 +117,16 @@ impl Ledger {
         let rejected = self.receipts.iter().filter(|receipt| receipt.answer == Answer::Rejected);
         let rejected: BTreeSet<_> = rejected.map(|receipt| receipt.event).collect();
         let hasty = letters.difference(&rejected).next();
-        ensure!(hasty.is_none(), "{} was given up, but never refused for good", hasty.context("found")?);
+        ensure!(hasty.is_none(), "{} was dead-lettered but never rejected", hasty.context("found")?);
         let kept = rejected.iter().find(|event| !letters.contains(event) && !accepted.contains_key(event));
-        ensure!(kept.is_none(), "{} was refused for good and is no dead letter", kept.context("found")?);
+        ensure!(kept.is_none(), "{} was rejected but not dead-lettered", kept.context("found")?);
         Ok(())
     }
 
-    /// The most events that came again after one kill although the node was told that they were taken.
+    /// Returns the largest number of confirmed deliveries that were repeated after a single kill.
     ///
     /// # Errors
-    /// If they are more than `window`, or one came again without a kill or a late answer.
+    /// Fails if that number exceeds `window`, or if an event was redelivered without a kill or a late response.
     pub fn check_repeats(&self, window: usize) -> anyhow::Result<usize> {
         let mut told = BTreeMap::<EventName, &Receipt>::new();
         let mut repeats: BTreeMap<u32, BTreeSet<EventName>> = BTreeMap::new();
@@ -145,7 +136,7 @@ impl Ledger {
                 Some(earlier) if earlier.life != life => drop(repeats.entry(life).or_default().insert(event)),
                 Some(earlier) => ensure!(
                     earlier.answer == Answer::AcceptedLate,
-                    "{event} came again without a kill, at {at:?} in life {life}"
+                    "{event} was redelivered without a kill, at {at:?} by process {life}"
                 ),
                 None => {}
             }
@@ -154,14 +145,12 @@ impl Ledger {
             }
         }
         let most = repeats.values().map(BTreeSet::len).max().unwrap_or_default();
-        ensure!(most <= window, "{most} events came again after one kill, at most {window} may");
+        ensure!(most <= window, "{most} events were redelivered after one kill; the limit is {window}");
         Ok(most)
     }
 
-    /// Nothing came while the subscription was paused or gone. `published` has the time of each event's first sending.
-    ///
-    /// # Errors
-    /// If something did.
+    /// Checks that nothing arrived while the subscription was paused or deleted. `published` holds the time at which
+    /// each event was first sent.
     pub fn check_silences(
         &self,
         silences: &[Silence],
@@ -173,7 +162,7 @@ impl Ledger {
                 let begins = if is_newer { silence.acknowledged } else { silence.complete };
                 (begins..silence.ends).contains(&receipt.at)
             });
-            ensure!(heard.is_none(), "{heard:?} came in {silence:?}");
+            ensure!(heard.is_none(), "{heard:?} arrived during {silence:?}");
         }
         Ok(())
     }
@@ -195,7 +184,7 @@ impl FromStr for EventName {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        let (key, number) = text.split_once('-').with_context(|| format!("{text:?} is no event's id"))?;
+        let (key, number) = text.split_once('-').with_context(|| format!("invalid event ID {text:?}"))?;
         Ok(Self { key: key.parse()?, number: number.parse()? })
     }
 }

@@ -1,4 +1,4 @@
-//! Harness for the suites that start real nodes: processes, receivers, clients, and conditions with deadlines.
+//! The test harness for suites that run real node processes: nodes, receivers, clients and checks.
 
 pub mod acknowledged;
 pub mod client;

@@ -1,5 +1,5 @@
-//! Three machines made of this one: each has a network namespace, a file system of its own, and a node. Processes of the
-//! suite are in a fourth namespace, which a bridge joins with the others; there is no way out.
+//! Three virtual machines on one host, each with its own network namespace, file system and node. The test runs in a
+//! fourth namespace, which a bridge connects to the others. None of them has an uplink.
 
 mod volume;
 
@@ -15,9 +15,9 @@ use anyhow::{Context, ensure};
 pub use self::volume::Volume;
 use crate::node::Node;
 
-/// The suite's own address, on the bridge.
+/// The test's own address on the bridge.
 pub const HOST: Ipv4Addr = Ipv4Addr::new(10, 83, 0, 254);
-/// Set in the process that has namespaces of its own.
+/// The environment variable that marks the process running inside the namespaces.
 const IS_INSIDE: &str = "FANFARE_TESTS_INSIDE";
 const NAMESPACES: [&str; 9] =
     ["--net", "--mount", "--propagation", "private", "--pid", "--fork", "--kill-child", "--mount-proc", "--"];
@@ -30,27 +30,21 @@ pub struct Machine {
     number: u8,
 }
 
-/// True in a process that [`isolate`] has started.
+/// Returns `true` in a process started by [`isolate`].
 #[must_use]
 pub fn is_isolated() -> bool {
     env::var_os(IS_INSIDE).is_some()
 }
 
-/// Refuses a machine on which [`isolate`] cannot work.
-///
-/// # Errors
-/// If this process may not make namespaces.
+/// Checks that this process can create the namespaces that [`isolate`] needs.
 pub fn check_isolation() -> anyhow::Result<()> {
-    run("unshare", &[&NAMESPACES[..], &["true"]].concat()).map(drop).context(
-        "this suite makes networks and disks of its own: it needs Linux, and root with CAP_SYS_ADMIN",
-    )
+    run("unshare", &[&NAMESPACES[..], &["true"]].concat())
+        .map(drop)
+        .context("this suite creates networks and disks: run it on Linux as root with CAP_SYS_ADMIN")
 }
 
-/// Runs the test `name` of this program again, in namespaces of its own for network, mounts and processes: whatever it makes
-/// is gone when it ends. `settings` are environment variables for it.
-///
-/// # Errors
-/// If the test fails there.
+/// Reruns the test `name` in new network, mount and PID namespaces, so that everything it creates is removed when it
+/// exits. `settings` are additional environment variables.
 pub fn isolate(name: &str, settings: &[(&str, &str)]) -> anyhow::Result<()> {
     let status = Command::new("unshare")
         .args(NAMESPACES)
@@ -63,10 +57,7 @@ pub fn isolate(name: &str, settings: &[(&str, &str)]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs a program to its end; gives its output.
-///
-/// # Errors
-/// If it cannot be started or fails; what it said is in the error.
+/// Runs a command and returns its trimmed standard output. On failure, the error includes its standard error.
 pub fn run(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
     let line = || format!("{program} {}", arguments.join(" "));
     let output = Command::new(program).args(arguments).output().with_context(line)?;
@@ -76,12 +67,10 @@ pub fn run(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
 }
 
 impl Machine {
-    /// Three machines whose nodes found a cluster together. `settings` are for all of them; each disk has so many bytes.
-    ///
-    /// # Errors
-    /// If this process is not isolated, the machine lacks a program or a part of its kernel, or a node does not become ready.
+    /// Starts a cluster on three machines with the same `settings` and a disk of `disk_bytes` each. The calling process
+    /// must have been started by [`isolate`].
     pub async fn start_three(disk_bytes: u64, settings: &[(&str, &str)]) -> anyhow::Result<Vec<Self>> {
-        ensure!(is_isolated(), "machines are made in namespaces of their own only");
+        ensure!(is_isolated(), "machines can only be created in a process started by isolate()");
         run("mount", &["-t", "tmpfs", "tmpfs", "/run"])?;
         std::fs::create_dir(MOUNT_POINTS)?;
         run("ip", &["link", "set", "lo", "up"])?;
@@ -116,16 +105,13 @@ impl Machine {
         Ok(vec![first, second, third])
     }
 
-    /// Address of the node's peer port, by which the cluster knows it.
+    /// Returns the node's peer address, which identifies it in the cluster status.
     #[must_use]
     pub fn peer_address(&self) -> String {
         format!("{}:7071", address(self.number))
     }
 
-    /// Drops every packet that comes from `other`, until [`Self::hear_all`].
-    ///
-    /// # Errors
-    /// If iptables refuses.
+    /// Drops all packets from `other` until [`Self::hear_all`] is called.
     pub fn ignore(&self, other: &Self) -> anyhow::Result<()> {
         self.filter(&[
             "--append",
@@ -138,10 +124,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Ends what [`Self::ignore`] began. Gives the number of packets that were dropped.
-    ///
-    /// # Errors
-    /// If iptables refuses.
+    /// Undoes [`Self::ignore`] and returns the number of dropped packets.
     pub fn hear_all(&self) -> anyhow::Result<u64> {
         let rules = self.filter(&["--list", "INPUT", "--verbose", "--numeric", "--exact"])?;
         self.filter(&["--flush", "INPUT"])?;
@@ -164,7 +147,7 @@ fn network(number: u8) -> PathBuf {
     Path::new("/run/netns").join(format!("machine-{number}"))
 }
 
-/// Makes a network namespace with one interface, whose other end is on the bridge.
+/// Creates a network namespace and connects it to the bridge with a veth pair.
 fn join_network(number: u8) -> anyhow::Result<PathBuf> {
     let (name, outside) = (format!("machine-{number}"), format!("port-{number}"));
     run("ip", &["netns", "add", &name])?;

@@ -1,4 +1,4 @@
-//! One real node: the release program in a process of its own, on a directory that outlives it.
+//! A node that runs as a separate process, with a data directory that survives restarts.
 
 use std::{
     env,
@@ -21,12 +21,12 @@ use tokio::{
 use crate::disk::Disk;
 
 const START_DEADLINE: Duration = Duration::from_secs(30);
-/// More than the node gives to requests that are under way.
+/// Longer than the node waits for in-flight requests during shutdown.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
 
 const ADMIN_DEADLINE: Duration = Duration::from_secs(10);
 
-/// A data directory and, most of the time, a process that serves it.
+/// A data directory and, while the node is running, its process.
 pub struct Node {
     directory: PathBuf,
     /// Removes the directory when the node is dropped.
@@ -44,7 +44,7 @@ struct Running {
 #[derive(Default)]
 struct Addresses {
     grpc: String,
-    /// Without a scheme.
+    /// The address without a URL scheme.
     admin: String,
 }
 
@@ -55,17 +55,14 @@ struct Addresses {
 pub fn program() -> anyhow::Result<PathBuf> {
     let path = env::var("FANFARE_BINARY")
         .or_else(|_| env::var("CARGO_BIN_EXE_fanfare"))
-        .context("set FANFARE_BINARY to the program under test, such as target/release/fanfare")?;
+        .context("set FANFARE_BINARY to the binary under test, such as target/release/fanfare")?;
     anyhow::ensure!(Path::new(&path).exists(), "FANFARE_BINARY={path} does not exist: build it first");
     Ok(std::path::absolute(path)?)
 }
 
 impl Node {
-    /// Starts a node on a fresh directory; `settings` are configuration variables such as
+    /// Starts a node in a new directory and waits until it is ready. `settings` are environment variables such as
     /// `("FANFARE_STORAGE__RETENTION", "10s")`.
-    ///
-    /// # Errors
-    /// If it does not become ready.
     pub async fn start(settings: &[(&str, &str)]) -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
         found(Command::new(program()?), directory.path(), settings)?;
@@ -76,10 +73,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Starts a node on a fresh directory in a process that may open so many files, by its soft and its hard limit.
-    ///
-    /// # Errors
-    /// If it does not become ready.
+    /// Like [`Self::start`], but sets the soft and hard limits on open files to `open_files`.
     pub async fn start_with_open_files(open_files: u32, settings: &[(&str, &str)]) -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
         found(Command::new(program()?), directory.path(), settings)?;
@@ -91,10 +85,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Starts a node that lives on `disk`, with all its data.
-    ///
-    /// # Errors
-    /// If it does not become ready.
+    /// Like [`Self::start`], but puts the data directory on `disk`.
     pub async fn start_on(disk: &Disk, settings: &[(&str, &str)]) -> anyhow::Result<Self> {
         let data = disk.path().join("data");
         found(disk.command(&program()?), &disk.inside().join("data"), settings)?;
@@ -103,20 +94,14 @@ impl Node {
         Self::start_with(data, command, settings).await
     }
 
-    /// Starts one of a cluster's first nodes, which founds the cluster with the others that `settings` name.
-    ///
-    /// # Errors
-    /// If it does not become ready.
+    /// Starts an initial cluster member, which bootstraps the cluster with the peers listed in `settings`.
     pub async fn start_founder(directory: PathBuf, settings: &[(&str, &str)]) -> anyhow::Result<Self> {
         let mut command = Command::new(program()?);
         command.arg("serve").arg("--data-dir").arg(&directory);
         Self::start_with(directory, command, settings).await
     }
 
-    /// The same in a network namespace, at the addresses that `settings` name.
-    ///
-    /// # Errors
-    /// If it does not become ready.
+    /// Like [`Self::start_founder`], but runs the node in the network namespace `network`.
     pub async fn start_founder_in(
         network: &Path,
         directory: PathBuf,
@@ -144,10 +129,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Starts the process again on the same directory.
-    ///
-    /// # Errors
-    /// If it does not become ready; its log is in the error.
+    /// Starts a new process on the same directory. If it does not become ready, the error includes its log.
     pub async fn restart(&mut self) -> anyhow::Result<()> {
         let mut process = self.command.spawn()?;
         let log = process.stderr.take().context("stderr is piped")?;
@@ -157,7 +139,7 @@ impl Node {
         running.addresses = match timeout(START_DEADLINE, &mut ready).await {
             Ok(addresses) => addresses??,
             Err(_) => {
-                // The end of the process brings its log.
+                // Killing the process closes its log, which the error then includes.
                 running.process.kill()?;
                 return ready
                     .await?
@@ -168,19 +150,13 @@ impl Node {
         Ok(())
     }
 
-    /// Makes another account and gives an admin's key of it. The node must be running.
-    ///
-    /// # Errors
-    /// If the program or the node refuses.
+    /// Creates an account and returns an admin API key for it. The node must be running.
     pub fn create_account(&self, name: &str) -> anyhow::Result<String> {
         let account = self.ask(&["account", "create", name], "/id")?;
         self.ask(&["key", "create", "--role", "admin", "--account", &account], "/secret")
     }
 
     /// Runs a client command with the first account's key, and returns the string at a JSON pointer in its output.
-    ///
-    /// # Errors
-    /// If the program or the node refuses.
     pub fn ask(&self, command: &[&str], pointer: &str) -> anyhow::Result<String> {
         let (address, key) = (self.address().context("the node is not running")?, self.key()?);
         let output = Command::new(program()?)
@@ -196,14 +172,11 @@ impl Node {
             .to_owned())
     }
 
-    /// SIGTERM; gives the process's exit code.
-    ///
-    /// # Errors
-    /// If it was not running, or does not end in time.
+    /// Sends SIGTERM, waits for the process to exit, and returns its exit code.
     pub async fn stop(&mut self) -> anyhow::Result<Option<i32>> {
         let mut running = self.running.take().context("the node is not running")?;
         let signalled = Command::new("kill").arg("-TERM").arg(running.process.id().to_string()).status()?;
-        anyhow::ensure!(signalled.success(), "the process is gone already");
+        anyhow::ensure!(signalled.success(), "the process has already exited");
         let mut pause = interval(Duration::from_millis(10));
         let exit = async {
             loop {
@@ -213,13 +186,10 @@ impl Node {
                 }
             }
         };
-        timeout(STOP_DEADLINE, exit).await.context("SIGTERM was not obeyed")?
+        timeout(STOP_DEADLINE, exit).await.context("the node did not exit after SIGTERM")?
     }
 
-    /// The most memory that the running process has had resident, in bytes. Linux.
-    ///
-    /// # Errors
-    /// If it is not running.
+    /// Returns the peak resident memory of the running process, in bytes. Linux only.
     pub fn memory_bytes_max(&self) -> anyhow::Result<u64> {
         let running = self.running.as_ref().context("the node is not running")?;
         let status = std::fs::read_to_string(format!("/proc/{}/status", running.process.id()))?;
@@ -227,10 +197,7 @@ impl Node {
         Ok(peak.trim().trim_end_matches(" kB").parse::<u64>()? << 10)
     }
 
-    /// True if a thread of the running process waits for a disk at this moment. Linux.
-    ///
-    /// # Errors
-    /// If it is not running.
+    /// Returns `true` if a thread of the running process is blocked on disk I/O. Linux only.
     pub fn waits_for_disk(&self) -> anyhow::Result<bool> {
         let running = self.running.as_ref().context("the node is not running")?;
         for thread in std::fs::read_dir(format!("/proc/{}/task", running.process.id()))? {
@@ -242,19 +209,13 @@ impl Node {
         Ok(false)
     }
 
-    /// SIGKILL after a delay that the caller has drawn, so that it hits anything.
-    ///
-    /// # Errors
-    /// If it was not running.
+    /// Sends SIGKILL after `delay`. Callers pass a random delay to interrupt the node at an arbitrary point.
     pub async fn kill_after(&mut self, delay: Duration) -> anyhow::Result<()> {
         tokio::time::sleep(delay).await;
         self.kill()
     }
 
-    /// SIGKILL: nothing is flushed, nothing is said.
-    ///
-    /// # Errors
-    /// If it was not running.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) -> anyhow::Result<()> {
         let mut running = self.running.take().context("the node is not running")?;
         running.process.kill()?;
@@ -262,16 +223,11 @@ impl Node {
         Ok(())
     }
 
-    /// # Errors
-    /// If the node is not running.
     pub fn pid(&self) -> anyhow::Result<u32> {
         Ok(self.running.as_ref().context("the node is not running")?.process.id())
     }
 
-    /// Sends a signal by its name, such as `TERM`.
-    ///
-    /// # Errors
-    /// If the node is not running.
+    /// Sends the signal with the given name, such as `TERM`.
     pub fn signal(&self, name: &str) -> anyhow::Result<()> {
         let process = self.pid()?.to_string();
         let sent = Command::new("kill").args(["-s", name, &process]).status()?;
@@ -279,46 +235,39 @@ impl Node {
         Ok(())
     }
 
-    /// True if the process has ended by itself.
-    ///
-    /// # Errors
-    /// If it was not started, or was stopped.
+    /// Returns `true` if the process has exited on its own. Fails if it was stopped or killed.
     pub fn has_ended(&mut self) -> anyhow::Result<bool> {
         let running = self.running.as_mut().context("the node is not running")?;
         Ok(running.process.try_wait()?.is_some())
     }
 
-    /// Waits until the process has ended by itself.
-    ///
-    /// # Errors
-    /// If it does not end in time.
+    /// Waits for the process to exit on its own.
     pub async fn ended(&mut self) -> anyhow::Result<ExitStatus> {
         let running = self.running.as_mut().context("the node is not running")?;
-        let status = eventually("the end of the process", START_DEADLINE, || {
+        let status = eventually("the process to exit", START_DEADLINE, || {
             let status = running.process.try_wait();
-            std::future::ready(status.map_err(Into::into).and_then(|status| status.context("it runs")))
+            std::future::ready(
+                status.map_err(Into::into).and_then(|status| status.context("the process is still running")),
+            )
         });
         let status = status.await?;
         self.running = None;
         Ok(status)
     }
 
-    /// Address at which the running process serves gRPC, such as `http://127.0.0.1:4000`.
+    /// Returns the gRPC URL of the running process, such as `http://127.0.0.1:4000`.
     #[must_use]
     pub fn address(&self) -> Option<&str> {
         self.running.as_ref().map(|running| running.addresses.grpc.as_str())
     }
 
-    /// Status and body of the admin port's answer to `GET path`.
-    ///
-    /// # Errors
-    /// If the node is not running, or does not answer.
+    /// Sends `GET path` to the admin port and returns the response status and body.
     pub async fn ask_admin(&self, path: &str) -> anyhow::Result<(u16, String)> {
         let address = &self.running.as_ref().context("the node is not running")?.addresses.admin;
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: node\r\n\r\n").as_bytes()).await?;
         let mut answer = String::new();
-        // The port closes the connection after its answer.
+        // The admin port closes the connection after each response.
         timeout(ADMIN_DEADLINE, stream.read_to_string(&mut answer)).await??;
         let (head, body) = answer.split_once("\r\n\r\n").context("a head")?;
         let status = head.split(' ').nth(1).context("a status")?.parse()?;
@@ -330,10 +279,7 @@ impl Node {
         &self.directory
     }
 
-    /// The first account's key.
-    ///
-    /// # Errors
-    /// If the founding did not write one.
+    /// Returns the first account's API key. In a cluster, only one node has it.
     pub fn key(&self) -> anyhow::Result<String> {
         let path = self.directory.join("first-key");
         let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
@@ -341,10 +287,7 @@ impl Node {
     }
 }
 
-/// Founds a node in `directory` by `fanfare init`.
-///
-/// # Errors
-/// If the program refuses.
+/// Runs `fanfare init` on `directory`.
 pub fn found(mut program: Command, directory: &Path, settings: &[(&str, &str)]) -> anyhow::Result<()> {
     let output =
         program.arg("init").arg("--data-dir").arg(directory).envs(settings.iter().copied()).output()?;
@@ -352,7 +295,7 @@ pub fn found(mut program: Command, directory: &Path, settings: &[(&str, &str)]) 
     Ok(())
 }
 
-/// Reads the process's log to its end: an unread pipe would stop it. Tells the addresses of the ready line.
+/// Sends the addresses from the `ready` log line to `found`, then keeps reading so that the pipe never fills up.
 fn follow(log: ChildStderr, found: oneshot::Sender<anyhow::Result<Addresses>>) -> anyhow::Result<()> {
     let mut lines = BufReader::new(log).lines();
     if found.send(ready_addresses(&mut lines)).is_err() {
@@ -384,7 +327,7 @@ fn ready_addresses(lines: &mut impl Iterator<Item = std::io::Result<String>>) ->
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // The process may have ended by itself; either way it must not outlive the test.
+        // The process may already have exited. It must not outlive the test.
         if self.process.kill().is_ok() {
             self.process.wait().ok();
         }

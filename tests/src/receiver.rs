@@ -1,4 +1,4 @@
-//! A webhook receiver that remembers the events it accepted, in order.
+//! A webhook receiver that records the events it accepts, in order.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -16,23 +16,23 @@ pub struct Delivered {
 #[derive(Default)]
 struct Shared {
     delivered: Mutex<Vec<Delivered>>,
-    /// The status to answer with; None for 200.
+    /// The status to respond with instead of 200.
     failure: Mutex<Option<u16>>,
 }
 
-/// Answers 200, or the status of a failure, and remembers every event that it answered with 200.
+/// A receiver that responds with 200 or a configured error status, and records every event that it accepts.
 pub struct Receiver {
     shared: Arc<Shared>,
     server: fanfare_testkit::Receiver,
 }
 
 impl Receiver {
-    /// Listens on a free port of loopback until it is dropped.
+    /// Listens on a free loopback port until it is dropped.
     pub async fn start() -> Self {
         Self::start_at(Ipv4Addr::LOCALHOST).await
     }
 
-    /// The same on a free port of another address of this machine.
+    /// Like [`Self::start`], but listens on another local address.
     pub async fn start_at(address: Ipv4Addr) -> Self {
         let shared = Arc::new(Shared::default());
         let handler = shared.clone();
@@ -46,17 +46,17 @@ impl Receiver {
         self.server.url()
     }
 
-    /// Answers this status instead of 200 from now on.
+    /// Responds with `status` instead of 200 from now on.
     pub fn fail_with(&self, status: u16) {
         *self.shared.failure.lock() = Some(status);
     }
 
-    /// Answers 200 from now on.
+    /// Responds with 200 from now on.
     pub fn recover(&self) {
         *self.shared.failure.lock() = None;
     }
 
-    /// Every event answered 200, in order of arrival, repeats included.
+    /// Returns every accepted event in arrival order, including duplicates.
     #[must_use]
     pub fn delivered(&self) -> Vec<Delivered> {
         self.shared.delivered.lock().clone()

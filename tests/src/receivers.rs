@@ -1,6 +1,6 @@
-//! Webhook receivers that are slow, cut off, refuse, lie and hang, all on one port, each with a ledger of its own.
+//! Misbehaving webhook receivers that share one port. Each has its own ledger.
 //!
-//! They speak HTTP/1 by hand, because half of what they do is what a good server never does.
+//! They implement HTTP/1 directly, because an HTTP library would not allow much of this behavior.
 
 mod behaviour;
 mod http;
@@ -30,16 +30,16 @@ use crate::{
     ledger::{Answer, EventName, Ledger, Receipt},
 };
 
-/// A request without a route, which any connection answers at once.
+/// A request that matches no receiver and gets an immediate response.
 const PING: &[u8] = b"GET /ping HTTP/1.1\r\nhost: receivers\r\nconnection: close\r\n\r\n";
 
-/// The timeout of sinks whose repeats are judged.
+/// The timeout for sinks whose redeliveries are checked.
 pub const SINK_TIMEOUT: Duration = Duration::from_secs(3);
-/// An answer that takes so long may miss that timeout, which began before the request was read. Only an overloaded machine
-/// makes one.
+/// A response that takes this long may miss the sink timeout, which starts before the request is read. This only
+/// happens on an overloaded machine.
 const ANSWER_LATE: Duration = SINK_TIMEOUT.saturating_sub(Duration::from_secs(1));
 
-/// Listens until it is dropped.
+/// A set of receivers that listen until dropped.
 pub struct Receivers {
     address: SocketAddr,
     shared: Arc<Shared>,
@@ -48,25 +48,22 @@ pub struct Receivers {
 
 struct Shared {
     started: Instant,
-    /// Number of the node's present process.
+    /// The number of the current node process. It increases with each restart.
     life: AtomicU32,
     dice: Dice,
     routes: Vec<Route>,
 }
 
-/// Receiver of one subscription.
+/// The receiver for one subscription.
 struct Route {
     behaviour: Behaviour,
     ledger: Mutex<Ledger>,
-    /// Second since the start, and events taken in it.
+    /// The current second since the start, and the number of events accepted in it.
     pace: Mutex<(u64, u32)>,
 }
 
 impl Receivers {
-    /// One receiver for each behaviour; their chance comes from `seed`.
-    ///
-    /// # Errors
-    /// If loopback has no free port.
+    /// Starts one receiver per behavior. `seed` seeds their random decisions.
     pub async fn start(seed: u64, behaviours: impl IntoIterator<Item = Behaviour>) -> anyhow::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
@@ -82,54 +79,44 @@ impl Receivers {
         Ok(Self { address, shared, _accepting: accepting })
     }
 
-    /// Destination of a receiver, by its place in the list they were started with.
+    /// Returns the URL of the receiver with the given index.
     #[must_use]
     pub fn url(&self, receiver: usize) -> String {
         format!("http://{}/{receiver}", self.address)
     }
 
-    /// # Panics
-    /// If there is no such receiver.
     #[must_use]
     pub fn ledger(&self, receiver: usize) -> Ledger {
         self.shared.routes[receiver].ledger.lock().clone()
     }
 
-    /// Requests that a receiver got so far.
-    ///
-    /// # Panics
-    /// If there is no such receiver.
+    /// Returns the number of requests that a receiver has received.
     #[must_use]
     pub fn requests(&self, receiver: usize) -> u64 {
         self.shared.routes[receiver].ledger.lock().requests
     }
 
-    /// Time since the start: the clock of the ledgers.
+    /// Returns the time since the receivers started. The ledgers use this clock.
     #[must_use]
     pub fn now(&self) -> Duration {
         self.shared.started.elapsed()
     }
 
-    /// Takes notice that the node's process is dead. Everything on connections accepted so far is of its life.
-    ///
-    /// # Errors
-    /// If the receivers do not answer.
+    /// Records that the node process has exited. Connections accepted so far are attributed to that process.
     pub async fn begin_life(&self) -> anyhow::Result<()> {
         self.catch_up().await?;
         self.shared.life.fetch_add(1, Ordering::SeqCst);
         Ok(())
     }
 
-    /// Waits until what was sent before is read: twice, for a connection that was accepted during the first.
-    ///
-    /// # Errors
-    /// If the receivers do not answer.
+    /// Waits until all previously sent requests have been read. It pings twice to cover connections that are accepted
+    /// during the first ping.
     pub async fn catch_up(&self) -> anyhow::Result<()> {
         for _ in 0..2 {
             let mut stream = TcpStream::connect(self.address).await?;
             stream.write_all(PING).await?;
             let mut answer = Vec::new();
-            stream.read_to_end(&mut answer).await.context("an answer to the ping")?;
+            stream.read_to_end(&mut answer).await.context("read the ping response")?;
         }
         Ok(())
     }
@@ -140,7 +127,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     while let Ok((stream, _)) = listener.accept().await {
         let life = shared.life.load(Ordering::SeqCst);
         let shared = shared.clone();
-        // The node may go away in the middle of anything.
+        // Ignore errors, because the node may be killed at any point.
         connections.spawn(async move { serve(stream, life, &shared).await.ok() });
         while connections.try_join_next().is_some() {}
     }
@@ -168,7 +155,7 @@ async fn serve(stream: TcpStream, life: u32, shared: &Shared) -> anyhow::Result<
 }
 
 impl Route {
-    /// Decides what is done with a request, and writes it down; answers the places of its receipts, too.
+    /// Chooses the reply to a request and records it. Also returns the indexes of the new receipts.
     fn take(&self, events: &[EventName], life: u32, shared: &Shared) -> (Reply, Range<usize>) {
         let at = shared.started.elapsed();
         let reply = match self.behaviour {
@@ -184,7 +171,7 @@ impl Route {
         (reply, ledger.receipts.len() - events.len()..ledger.receipts.len())
     }
 
-    /// The node may rightly repeat the events of a late answer.
+    /// Marks receipts whose response was late, because the node is allowed to redeliver those events.
     fn answered(&self, receipts: Range<usize>, now: Duration) {
         for receipt in &mut self.ledger.lock().receipts[receipts] {
             if receipt.answer == Answer::Accepted && receipt.at + ANSWER_LATE <= now {
@@ -193,7 +180,7 @@ impl Route {
         }
     }
 
-    /// Counts the events of this second, unless they are too many.
+    /// Counts the events towards the current second, or returns `false` if they would exceed the rate limit.
     fn keeps_pace(&self, at: Duration, events: usize, per_second: u32) -> bool {
         let mut pace = self.pace.lock();
         if pace.0 != at.as_secs() {

@@ -1,4 +1,4 @@
-//! Segment files of a node that is stopped: found by the events in them, and damaged.
+//! Helpers that find segment files by their content and corrupt them.
 
 use std::{
     fs,
@@ -8,11 +8,8 @@ use std::{
 
 use anyhow::Context;
 
-/// The segments that hold `text`, of the partition with most of them; without one that is made ahead, which a start may
-/// remove. In log order.
-///
-/// # Errors
-/// If the directory cannot be read, or no segment holds the text.
+/// Returns the segments that contain `text`, in log order, from the partition that has the most such segments. This
+/// excludes preallocated segments, which the node may delete at startup. Fails if there are none.
 pub fn segments_with(data_dir: &Path, text: &[u8]) -> anyhow::Result<Vec<PathBuf>> {
     let mut segments = Vec::new();
     for log in fs::read_dir(data_dir.join("logs"))? {
@@ -26,15 +23,12 @@ pub fn segments_with(data_dir: &Path, text: &[u8]) -> anyhow::Result<Vec<PathBuf
         }
     }
     let mut largest = segments.into_iter().max_by_key(Vec::len).context("a log of events")?;
-    anyhow::ensure!(!largest.is_empty(), "no segment in {} holds the text", data_dir.display());
+    anyhow::ensure!(!largest.is_empty(), "no segment in {} contains the text", data_dir.display());
     largest.sort();
     Ok(largest)
 }
 
-/// Flips a bit `distance` bytes after the first `text`, also under a node that runs.
-///
-/// # Errors
-/// If none of the segments holds the text, or a file cannot be written.
+/// Flips a bit `distance` bytes after the first occurrence of `text`. The node may be running.
 pub fn damage_after(segments: &[PathBuf], text: &[u8], distance: usize) -> anyhow::Result<()> {
     for path in segments {
         let bytes = fs::read(path)?;
@@ -45,7 +39,7 @@ pub fn damage_after(segments: &[PathBuf], text: &[u8], distance: usize) -> anyho
             return Ok(());
         }
     }
-    anyhow::bail!("the text is in none of {segments:?}")
+    anyhow::bail!("none of {segments:?} contains the text")
 }
 
 fn find(bytes: &[u8], text: &[u8]) -> Option<usize> {

@@ -1,13 +1,10 @@
-//! Variables of the environment that make another run of a suite.
+//! Environment variables that adjust a test run.
 
 use std::{env, num::ParseIntError, str::FromStr};
 
 use anyhow::Context;
 
-/// The number that `variable` has, or `otherwise` if it is not set.
-///
-/// # Errors
-/// If the value is no number.
+/// Parses the environment variable `variable` as a number, or returns `otherwise` if it is not set.
 pub fn number<N: FromStr<Err = ParseIntError>>(variable: &str, otherwise: N) -> anyhow::Result<N> {
     let given = env::var(variable).ok();
     given.map_or(Ok(otherwise), |text| text.parse().with_context(|| format!("{variable}={text}")))

@@ -1,4 +1,4 @@
-//! Each check passes a ledger that is right, and fails the same ledger with one thing changed.
+//! Tests that each check accepts a correct ledger and rejects it after a single change.
 
 use super::*;
 
@@ -8,7 +8,8 @@ fn event(key: u32, number: u32) -> EventName {
     EventName { key, number }
 }
 
-/// Key 1 is taken, of key 2 the first event is refused twice and the second taken; a kill repeats the last of each.
+/// Returns a correct ledger. All events of key 1 are accepted. For key 2, the first event is rejected twice and the
+/// second is accepted. A kill then causes the latest event of each key to be redelivered.
 fn ledger() -> Ledger {
     let rows = [
         (1, event(1, 0), Answer::Accepted),
@@ -39,7 +40,7 @@ fn letters() -> BTreeSet<EventName> {
     [event(2, 0)].into()
 }
 
-/// In seconds; it does not end.
+/// Returns a silence that never ends. The arguments are in seconds.
 fn silence(acknowledged: u64, complete: u64) -> Silence {
     let [acknowledged, complete] = [acknowledged, complete].map(Duration::from_secs);
     Silence { acknowledged, complete, ends: Duration::MAX }
@@ -47,12 +48,12 @@ fn silence(acknowledged: u64, complete: u64) -> Silence {
 
 #[track_caller]
 fn assert_found<T: fmt::Debug>(found: anyhow::Result<T>, expected: &str) {
-    let text = found.expect_err("a doctored ledger").to_string();
+    let text = found.expect_err("the check should reject the modified ledger").to_string();
     assert!(text.contains(expected), "{text}");
 }
 
 #[test]
-fn right_ledger_passes_every_check() {
+fn correct_ledger_passes_every_check() {
     let ledger = ledger();
     ledger.check_complete(&published(), &letters()).unwrap();
     ledger.check_order().unwrap();
@@ -63,7 +64,7 @@ fn right_ledger_passes_every_check() {
 }
 
 #[test]
-fn skipped_and_invented_events_are_found() {
+fn detects_skipped_and_unpublished_events() {
     let mut skipped = ledger();
     skipped.receipts.pop();
     assert_found(skipped.check_complete(&published(), &letters()), "skipped, first 1-2");
@@ -74,47 +75,47 @@ fn skipped_and_invented_events_are_found() {
 }
 
 #[test]
-fn acceptance_before_an_earlier_event_is_found() {
+fn detects_out_of_order_delivery() {
     let mut swapped = ledger();
     swapped.receipts[0].event = event(1, 1);
     swapped.receipts[3].event = event(1, 0);
-    assert_found(swapped.check_order(), "1-0 was taken after");
+    assert_found(swapped.check_order(), "1-0 was accepted after");
 }
 
 #[test]
-fn wrong_dead_letters_are_found() {
+fn detects_incorrect_dead_letters() {
     let with = |extra| letters().into_iter().chain([extra]).collect();
     assert_found(ledger().check_letters(&with(event(1, 0))), "1-0 was delivered and is a dead letter");
-    assert_found(ledger().check_letters(&with(event(1, 9))), "never refused for good");
-    assert_found(ledger().check_letters(&BTreeSet::new()), "is no dead letter");
+    assert_found(ledger().check_letters(&with(event(1, 9))), "never rejected");
+    assert_found(ledger().check_letters(&BTreeSet::new()), "not dead-lettered");
 }
 
 #[test]
-fn repeats_beyond_the_window_or_without_a_kill_are_found() {
-    assert_found(ledger().check_repeats(WINDOW - 1), "2 events came again");
+fn detects_redelivery_beyond_window_or_without_kill() {
+    assert_found(ledger().check_repeats(WINDOW - 1), "2 events were redelivered");
     let mut repeated = ledger();
     repeated.receipts[9].event = event(1, 1);
-    assert_found(repeated.check_repeats(WINDOW), "1-1 came again without a kill");
+    assert_found(repeated.check_repeats(WINDOW), "1-1 was redelivered without a kill");
 }
 
 #[test]
-fn a_late_answer_excuses_a_retry_and_not_a_repeat_beyond_the_window() {
+fn late_response_allows_retry_but_counts_towards_window() {
     let mut late = ledger();
     late.receipts[7].answer = Answer::AcceptedLate;
     late.receipts[3].answer = Answer::AcceptedLate;
     assert_eq!(late.check_repeats(WINDOW).unwrap(), 2);
-    assert_found(late.check_repeats(WINDOW - 1), "2 events came again");
+    assert_found(late.check_repeats(WINDOW - 1), "2 events were redelivered");
 }
 
 #[test]
-fn requests_in_a_silence_are_found() {
-    assert_found(ledger().check_silences(&[silence(8, 9)], &BTreeMap::new()), "came in");
+fn detects_delivery_while_paused() {
+    assert_found(ledger().check_silences(&[silence(8, 9)], &BTreeMap::new()), "arrived during");
     let new = [(event(1, 2), Duration::from_millis(8_500))].into();
     assert_found(ledger().check_silences(&[silence(8, 10)], &new), "number: 2");
 }
 
 #[test]
-fn names_are_read_as_they_are_written() {
+fn event_name_round_trips() {
     let name = event(7, 1_234);
     assert_eq!(name.to_string().parse::<EventName>().unwrap(), name);
     assert!("seven".parse::<EventName>().is_err());

@@ -1,6 +1,6 @@
-"""Arguments: a process and the directory of its file system, for each machine that loses its power (ext4, xfs).
+"""Simulates a power loss by killing processes and shutting down their file systems (ext4 or xfs).
 
-The processes end, their file systems write nothing more, and what was not synced is lost.
+Takes a PID and a mount point for each machine. Data that was not synced is lost.
 """
 
 import fcntl
@@ -13,7 +13,8 @@ EXT4_IOC_SHUTDOWN = 0x8004587D  # XFS_IOC_GOINGDOWN is the same number
 NO_LOG_FLUSH = 2
 
 descriptors = [os.open(directory, os.O_RDONLY) for directory in sys.argv[2::2]]
-# First: a sync that the shutdown overtakes may return success for data that is gone. Without power, no sync returns.
+# Kill the processes first. A sync that races with the shutdown can report success for lost data, whereas after a real
+# power loss it would never return.
 for process in sys.argv[1::2]:
     os.kill(int(process), signal.SIGKILL)
 for descriptor in descriptors:

@@ -1,4 +1,4 @@
-//! A file system of its own on a loop device, whose power, syncs, room and speed can fail.
+//! A file system on a loop device that can lose power, fail syncs, fill up or slow down.
 
 use std::{
     env,
@@ -17,34 +17,31 @@ use tokio::time::sleep;
 use super::run;
 
 const SHUTDOWN: &str = include_str!("shutdown.py");
-/// Written and never synced before the power goes.
+/// A marker file that is written, but not synced, just before a power loss.
 const UNSYNCED: &str = "unsynced";
 const BALLAST: &str = "ballast";
-/// The file system keeps some room for itself.
+/// The tolerance for free space, because the file system reserves some for itself.
 const ROUNDING_BYTES_MAX: u64 = 1 << 20;
-/// After the last process on it has ended.
+/// How long unmounting may take after the last process using the volume has exited.
 const UNMOUNT_DEADLINE: Duration = Duration::from_secs(10);
-/// A slow disk takes nothing for so long, again and again, and a little in between.
+/// A slow disk alternates between being frozen for `SLOW` and accepting writes for `BETWEEN`.
 const SLOW: Duration = Duration::from_millis(300);
 const BETWEEN: Duration = Duration::from_millis(20);
 
-/// A mounted file system: ext4, or the one that `FANFARE_FAULTS_FILESYSTEM` names.
+/// A mounted file system. The type is ext4 unless `FANFARE_FAULTS_FILESYSTEM` is set.
 pub struct Volume {
     image: Image,
     mount_point: PathBuf,
 }
 
-/// The bytes of a disk, in memory: a sync costs the same whatever else the real disk has to do.
+/// A disk image. It is kept in memory so that sync latency does not depend on the load of the host's disk.
 struct Image(File);
 
-/// A file system that takes no write until this is dropped.
+/// A guard that blocks writes to a file system until it is dropped.
 struct Frozen<'a>(&'a Volume);
 
 impl Volume {
-    /// Makes an image of this size, and mounts it.
-    ///
-    /// # Errors
-    /// If the machine lacks loop devices or the program that makes the file system.
+    /// Creates, formats and mounts an image. Requires loop devices and `mkfs` for the file system type.
     pub(super) fn create(mount_point: PathBuf, bytes: u64) -> anyhow::Result<Self> {
         fs::create_dir(&mount_point)?;
         let volume = Self { image: Image::new()?, mount_point };
@@ -59,7 +56,7 @@ impl Volume {
     }
 
     fn text(&self) -> &str {
-        self.mount_point.to_str().expect("made of text")
+        self.mount_point.to_str().expect("the mount point should be valid UTF-8")
     }
 
     fn format(&self) -> anyhow::Result<()> {
@@ -67,40 +64,30 @@ impl Volume {
         let options: &[&str] = match kind.as_str() {
             "ext4" => &["-q", "-F", "-m", "0"],
             "xfs" => &["-q", "-f"],
-            _ => anyhow::bail!("FANFARE_FAULTS_FILESYSTEM={kind}: ext4 and xfs can lose their power"),
+            _ => anyhow::bail!("unsupported FANFARE_FAULTS_FILESYSTEM={kind}: use ext4 or xfs"),
         };
         run(&format!("mkfs.{kind}"), &[options, &[&self.image.path()]].concat())?;
         self.mount()
     }
 
-    /// # Errors
-    /// If the file system is beyond recovery.
     pub fn mount(&self) -> anyhow::Result<()> {
         run("mount", &["-o", "loop", &self.image.path(), self.text()]).map(drop)
     }
 
-    /// Every process on it must have ended.
-    ///
-    /// # Errors
-    /// If it stays in use.
+    /// Unmounts the volume. Every process that uses it must have exited.
     pub async fn unmount(&self) -> anyhow::Result<()> {
-        eventually("the end of a mount", UNMOUNT_DEADLINE, async || run("umount", &[self.text()]).map(drop))
-            .await
+        eventually("the volume to unmount", UNMOUNT_DEADLINE, async || {
+            run("umount", &[self.text()]).map(drop)
+        })
+        .await
     }
 
-    /// Makes a new file system in place of the one that is not mounted: all data is gone.
-    ///
-    /// # Errors
-    /// As [`Self::mount`].
+    /// Reformats and mounts the unmounted volume, discarding all data.
     pub fn replace(&self) -> anyhow::Result<()> {
         self.format()
     }
 
-    /// Kills the process on each volume. From then on nothing is written to any of them, and what was not synced is gone at the
-    /// next mount.
-    ///
-    /// # Errors
-    /// If a file system cannot do that.
+    /// Kills the process on each volume and stops all writes to it. Unsynced data is gone after the next mount.
     pub fn cut_power(processes: &[(u32, &Self)]) -> anyhow::Result<()> {
         let mut arguments = vec!["-c".to_owned(), SHUTDOWN.to_owned()];
         for (process, volume) in processes {
@@ -110,29 +97,24 @@ impl Volume {
         run("python3", &Vec::from_iter(arguments.iter().map(String::as_str))).map(drop)
     }
 
-    /// True if the write that [`Self::cut_power`] had not synced is gone.
+    /// Returns `true` if the unsynced marker that [`Self::cut_power`] wrote was lost.
     #[must_use]
     pub fn has_lost_writes(&self) -> bool {
         let marker = self.mount_point.join(UNSYNCED);
         let is_there = fs::read(&marker).is_ok_and(|bytes| bytes == UNSYNCED.repeat(1000).into_bytes());
-        // It may be gone altogether.
+        // The file may not exist at all.
         fs::remove_file(marker).ok();
         !is_there
     }
 
-    /// Every write that reaches the disk fails with EIO until [`Self::take_writes`], and so does the sync that waits for it.
-    ///
-    /// # Errors
-    /// If the kernel cannot seal the image.
+    /// Makes every write to the device, and any sync that waits for it, fail with EIO until [`Self::take_writes`].
     pub fn fail_writes(&self) -> anyhow::Result<()> {
-        // A smaller device would not do: ext4 takes a block beyond the end for a lack of memory, and its sync waits for ever.
+        // Shrinking the device would not work: ext4 treats a block past the end as an out-of-memory condition, and the
+        // sync hangs indefinitely.
         Ok(fcntl_add_seals(&self.image.0, SealFlags::FUTURE_WRITE)?)
     }
 
-    /// Ends [`Self::fail_writes`] of a file system that is not mounted. A seal is for ever, so the image is copied.
-    ///
-    /// # Errors
-    /// If memory is short.
+    /// Undoes [`Self::fail_writes`] on an unmounted volume. A seal cannot be removed, so this copies the image.
     pub fn take_writes(&mut self) -> anyhow::Result<()> {
         let copy = Image::new()?;
         run("cp", &["--sparse=always", &self.image.path(), &copy.path()])?;
@@ -140,14 +122,12 @@ impl Volume {
         Ok(())
     }
 
-    /// Leaves room for so many bytes.
-    ///
-    /// # Errors
-    /// If the rest cannot be taken.
+    /// Fills the volume so that about `left_bytes` remain free.
     pub fn fill(&self, left_bytes: u64) -> anyhow::Result<()> {
         let ballast = self.mount_point.join(BALLAST);
-        let ballast = ballast.to_str().context("made of text")?;
-        // The node takes room meanwhile. Asked for too much, the file system gives all that it has before it refuses.
+        let ballast = ballast.to_str().context("the path is not valid UTF-8")?;
+        // The node keeps writing, so this may request more than is free. In that case `fallocate` still allocates all
+        // the remaining space before it fails.
         let taken_bytes = self.free_bytes()?.saturating_sub(left_bytes);
         run("fallocate", &["--length", &taken_bytes.to_string(), ballast]).ok();
         let left = self.free_bytes()?;
@@ -161,20 +141,14 @@ impl Volume {
         Ok(blocks.parse::<u64>()? * size.parse::<u64>()?)
     }
 
-    /// Gives back the room that [`Self::fill`] took.
-    ///
-    /// # Errors
-    /// If it was not filled.
+    /// Frees the space that [`Self::fill`] allocated.
     pub fn make_room(&self) -> anyhow::Result<()> {
         fs::remove_file(self.mount_point.join(BALLAST))?;
-        // Or the next loss of power would bring the file back.
+        // Sync the directory. Otherwise the next power loss would restore the file.
         Ok(File::open(&self.mount_point)?.sync_all()?)
     }
 
-    /// Takes no write for so long.
-    ///
-    /// # Errors
-    /// If the file system cannot be frozen.
+    /// Blocks all writes for `time`.
     pub async fn stall(&self, time: Duration) -> anyhow::Result<()> {
         let frozen = Frozen::new(self)?;
         sleep(time).await;
@@ -182,10 +156,7 @@ impl Volume {
         Ok(())
     }
 
-    /// Takes writes 300 ms late, for so long.
-    ///
-    /// # Errors
-    /// If the file system cannot be frozen.
+    /// Delays writes by up to 300 ms for the next `time`.
     pub async fn slow_down(&self, time: Duration) -> anyhow::Result<()> {
         for _ in 0..time.as_millis() / (SLOW + BETWEEN).as_millis() {
             self.stall(SLOW).await?;
@@ -200,7 +171,7 @@ impl Image {
         Ok(Self(memfd_create("image", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?.into()))
     }
 
-    /// The path by which other programs open the image.
+    /// Returns the path at which other processes can open the image.
     fn path(&self) -> String {
         format!("/proc/{}/fd/{}", process::id(), self.0.as_raw_fd())
     }
@@ -215,7 +186,7 @@ impl<'a> Frozen<'a> {
 
 impl Drop for Frozen<'_> {
     fn drop(&mut self) {
-        // A process that waits for a frozen disk cannot even be killed.
+        // This must succeed, because a process that is blocked on a frozen file system cannot be killed.
         run("fsfreeze", &["--unfreeze", self.0.text()]).expect("a frozen file system can be released");
     }
 }

@@ -1,4 +1,4 @@
-//! The kinds of receivers, and the ways in which they answer.
+//! Receiver behaviors and the responses that they produce.
 
 use std::time::Duration;
 
@@ -10,42 +10,42 @@ use crate::{
     ledger::{Answer, EventName},
 };
 
-/// The key of which a receiver that rejects refuses every event.
+/// The key whose events [`Behaviour::Rejects`] always rejects.
 const REFUSED_KEY: u32 = 0;
-/// Time between two pieces of an answer that drips.
+/// The delay between the fragments of a fragmented response.
 const DRIP: Duration = Duration::from_millis(2);
 const LARGE_ANSWER_BYTES: usize = 1 << 20;
 
-/// How a receiver treats its requests.
+/// How a receiver handles requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behaviour {
     TakesAll,
-    /// Answers after 10 to 100 ms.
+    /// Responds after 10 to 100 ms.
     Slow,
-    /// Answers with 1 MiB.
+    /// Responds with a 1 MiB body.
     AnswersAtLength,
-    /// Half of its answers are 503.
+    /// Responds with 503 to half of the requests.
     Unavailable,
-    /// Never answers 3 % of its requests.
+    /// Never responds to 3% of the requests.
     Hangs,
-    /// Answers in pieces, in each way that HTTP/1 has.
+    /// Responds in fragments, using each kind of HTTP/1 message framing.
     Drips,
-    /// Resets 20 % of its connections, half of them after taking.
+    /// Resets the connection for 20% of the requests, half of them after accepting the events.
     Resets,
-    /// Says 500 to 30 % of what it takes.
+    /// Accepts everything, but responds with 500 to 30% of the requests.
     Lies,
-    /// Says 503 to 20 % of its requests, which hold many events.
+    /// Receives batches, and responds with 503 to 20% of them.
     TakesBatches,
-    /// Takes so many events a second; says 429 to others, and to come again in a second.
+    /// Accepts `per_second` events per second, and responds to the rest with 429 and `Retry-After: 1`.
     Throttles {
         per_second: u32,
     },
-    /// Refuses one key for good, and says 410 to everything in each tenth second.
+    /// Permanently rejects one key, and responds with 410 to everything for one second in every ten.
     Rejects,
 }
 
 impl Behaviour {
-    /// True for events that this receiver will never take.
+    /// Returns `true` if this receiver never accepts `event`.
     #[must_use]
     pub fn refuses(self, event: EventName) -> bool {
         self == Self::Rejects && event.key == REFUSED_KEY
@@ -68,7 +68,7 @@ impl Behaviour {
     }
 }
 
-/// The treatment of one request.
+/// The reply to one request.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Reply {
     Take,
@@ -93,7 +93,7 @@ impl Reply {
         }
     }
 
-    /// Answers. True if the connection can carry another request.
+    /// Sends the response. Returns `true` if the connection can be reused.
     pub(super) async fn send(self, connection: &mut Connection, dice: &Dice) -> anyhow::Result<bool> {
         match self {
             Self::Take => connection.status(200, "").await?,
@@ -124,7 +124,7 @@ impl Reply {
     }
 }
 
-/// An answer of 200 in pieces. True if the connection can carry another request.
+/// Sends a success response in fragments. Returns `true` if the connection can be reused.
 async fn drip(connection: &mut Connection, way: u64, dice: &Dice) -> anyhow::Result<bool> {
     let (answer, is_kept) = match way {
         0 => (

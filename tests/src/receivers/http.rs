@@ -1,4 +1,4 @@
-//! As much of HTTP/1 as a receiver of this node's webhooks needs.
+//! The subset of HTTP/1 that is needed to receive the node's webhooks.
 
 use anyhow::{Context, bail, ensure};
 use tokio::{
@@ -13,7 +13,7 @@ const REQUEST_BYTES_MAX: usize = 8 << 20;
 
 pub(super) struct Connection {
     stream: TcpStream,
-    /// Received and not yet used.
+    /// Bytes that have been received but not parsed yet.
     buffer: Vec<u8>,
 }
 
@@ -27,7 +27,7 @@ impl Connection {
         Self { stream, buffer: Vec::new() }
     }
 
-    /// The next request; none if the other side has ended the connection.
+    /// Reads the next request, or returns `None` if the peer closed the connection.
     pub(super) async fn read(&mut self) -> anyhow::Result<Option<Request>> {
         let head_bytes = loop {
             if let Some(end) = self.buffer.windows(HEAD_END.len()).position(|window| window == HEAD_END) {
@@ -48,7 +48,7 @@ impl Connection {
         Ok(Some(Request { path, body: self.buffer.drain(..length).collect() }))
     }
 
-    /// False at the end of the connection.
+    /// Reads more data. Returns `false` at the end of the stream.
     async fn receive(&mut self) -> anyhow::Result<bool> {
         ensure!(self.buffer.len() <= REQUEST_BYTES_MAX, "the request is too large");
         Ok(self.stream.read_buf(&mut self.buffer).await? > 0)
@@ -58,12 +58,12 @@ impl Connection {
         Ok(self.stream.write_all(bytes).await?)
     }
 
-    /// An answer without a body; `headers` end with a line break each.
+    /// Sends a response without a body. Each line in `headers` must end with CRLF.
     pub(super) async fn status(&mut self, status: u16, headers: &str) -> anyhow::Result<()> {
         self.write(format!("HTTP/1.1 {status} Said\r\n{headers}content-length: 0\r\n\r\n").as_bytes()).await
     }
 
-    /// Reads until the other side gives up.
+    /// Discards input until the peer closes the connection.
     pub(super) async fn wait_for_end(&mut self) -> anyhow::Result<()> {
         while self.receive().await? {
             self.buffer.clear();
@@ -71,18 +71,18 @@ impl Connection {
         Ok(())
     }
 
-    /// The connection ends with RST when it is dropped.
+    /// Makes the connection close with a TCP reset when it is dropped.
     pub(super) fn reset(&self) -> anyhow::Result<()> {
         Ok(self.stream.set_zero_linger()?)
     }
 }
 
-/// Names of the events in a body, which is one event or an array of them.
+/// Returns the names of the events in a body, which is either one event or an array of events.
 pub(super) fn events(body: &[u8]) -> anyhow::Result<Vec<EventName>> {
     let name = |event: &serde_json::Value| event["id"].as_str().context("an id")?.parse();
     match serde_json::from_slice(body)? {
         serde_json::Value::Array(events) => events.iter().map(name).collect(),
         event @ serde_json::Value::Object(_) => Ok(vec![name(&event)?]),
-        other => bail!("{other} is no event"),
+        other => bail!("expected an event or an array of events, got {other}"),
     }
 }
