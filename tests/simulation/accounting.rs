@@ -1,4 +1,4 @@
-//! The counts and dead letters of an account's subscriptions, against all that was published and delivered.
+//! Checks an account's subscription counters and dead letters against what was published and delivered.
 
 use fanfare_control::{
     DeadLetterFilterSettings, DeadLetterSettings, ListRequest, RedriveKind, RedriveRequest, RedriveState,
@@ -16,10 +16,10 @@ use crate::{
     world::World,
 };
 
-/// Chance in percent that dead letters are purged and not redriven.
+/// The probability, in percent, that dead letters are purged instead of redriven.
 const PURGE_CHANCE: u64 = 25;
 
-/// The books of one account.
+/// The accounting checks for one account.
 pub(crate) struct Accounting<'a> {
     world: &'a World,
     node: &'a Node,
@@ -31,14 +31,14 @@ impl<'a> Accounting<'a> {
         Self { world, node, account }
     }
 
-    /// While events are delivered: every letter that is counted is listed, and rightly.
+    /// Checks, while deliveries are in progress, that every counted dead letter is listed and justified.
     pub(crate) async fn check_letters(&self) -> anyhow::Result<()> {
         for subscription in &self.account.subscriptions {
-            // Read first: letters are written before they count.
+            // Read the counters first, because a dead letter is written before it is counted.
             let stats = self.stats(subscription)?;
             let is_redriving = self.is_redriving(subscription).await?;
             let letters = self.letters(subscription).await?;
-            // Read last: a letter that leaves the list counts from then on.
+            // Read the withdrawals last, because a dead letter counts as withdrawn as soon as it leaves the list.
             let withdrawals = self.withdrawals(subscription)?;
             let mut oracle = self.world.oracle.lock();
             let given_up = self.judge_letters(&mut oracle, subscription.route, &letters);
@@ -54,10 +54,10 @@ impl<'a> Accounting<'a> {
         Ok(())
     }
 
-    /// When all is settled: every count is exact.
+    /// Checks that every counter is exact. All events must be settled.
     pub(crate) async fn check(&self) -> anyhow::Result<()> {
         for subscription in &self.account.subscriptions {
-            anyhow::ensure!(!self.is_redriving(subscription).await?, "a redrive does not end");
+            anyhow::ensure!(!self.is_redriving(subscription).await?, "a redrive did not finish");
             let stats = self.stats(subscription)?;
             let letters = self.letters(subscription).await?;
             let withdrawals = self.withdrawals(subscription)?;
@@ -70,14 +70,14 @@ impl<'a> Accounting<'a> {
             let uncertain = oracle.uncertain().filter(|name| route.matches(*name)).count();
             if !(due.len() as u64..=(due.len() + uncertain) as u64).contains(&stats.matched) {
                 oracle.violate(format!(
-                    "{} matched {} of {} events, and {uncertain} that may be stored",
+                    "{} matched {} events, expected {} plus up to {uncertain} with an unknown outcome",
                     route.path,
                     stats.matched,
                     due.len()
                 ));
             }
             let settled = stats.delivered + stats.dead_lettered + stats.expired + stats.cancelled;
-            // Retention does not wait for room for dead letters: what a full disk takes from them expires.
+            // Retention does not wait for disk space, so an event expires if a full disk prevents dead-lettering it.
             let may_expire = self.world.faults.lock().has(DISK_FULL);
             let expired = if may_expire { 0 } else { stats.expired };
             if stats.matched != settled + stats.pending || expired + stats.cancelled > 0 {
@@ -95,7 +95,7 @@ impl<'a> Accounting<'a> {
         Ok(())
     }
 
-    /// Redrives or purges the letters of each subscription: one of them, or all.
+    /// Redrives or purges either one or all of each subscription's dead letters.
     pub(crate) async fn redrive(&self) -> anyhow::Result<()> {
         let dice = &self.world.dice;
         for subscription in &self.account.subscriptions {
@@ -112,7 +112,7 @@ impl<'a> Accounting<'a> {
             } else {
                 (RedriveKind::Deliver, "dead letters were redriven")
             };
-            // Before the start, of which nobody may hear.
+            // Record this first, because the redrive may start even if the request fails.
             self.withdraw(subscription.route, &letters, kind);
             let ids = letters.into_iter().map(|letter| letter.id).collect();
             let request = RedriveRequest {
@@ -139,7 +139,7 @@ impl<'a> Accounting<'a> {
         }
     }
 
-    /// True while a redrive or purge of the account runs.
+    /// Returns `true` while the account has a redrive or purge in progress.
     pub(crate) async fn redrives_run(&self) -> anyhow::Result<bool> {
         for subscription in &self.account.subscriptions {
             if self.is_redriving(subscription).await? {
@@ -160,7 +160,7 @@ impl<'a> Accounting<'a> {
         Ok(self.node.control.withdrawals(self.account.tenant, &subscription.id)?)
     }
 
-    /// The events of `letters`, each of which has one, and the reasons.
+    /// Checks `letters`, including that no event appears twice, and returns the reason for each event.
     fn judge_letters(&self, oracle: &mut Oracle, route: Route, letters: &[DeadLetter]) -> Letters<'static> {
         let mut given_up = Letters::new();
         for letter in letters {
@@ -193,11 +193,11 @@ impl<'a> Accounting<'a> {
     }
 }
 
-/// Dead letters that are listed, or left the list.
+/// Returns the number of dead letters that are listed, redriven or purged.
 fn known(listed: &Letters<'_>, left: Withdrawals) -> u64 {
     listed.len() as u64 + left.redriven + left.purged
 }
 
 fn miscount(route: Route, listed: usize, left: Withdrawals, stats: &SubscriptionStats) -> String {
-    format!("{}: {listed} dead letters are listed, and left: {left:?}; {stats:?}", route.path)
+    format!("{}: {listed} listed dead letters and {left:?} do not match {stats:?}", route.path)
 }

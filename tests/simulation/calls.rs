@@ -1,4 +1,4 @@
-//! The calls of producers: which wait for their answer, and how the others have ended.
+//! Tracks in-flight publish calls and the outcomes of completed ones.
 
 use fanfare_ingest::{Committed, Refusal};
 use fanfare_partition::AppendError;
@@ -10,17 +10,17 @@ use crate::{invariants::refusals::is_certain, producer::PRODUCERS};
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct CallCounts {
-    /// By producer.
+    /// The number of in-flight calls per producer.
     pub(crate) under_way: [u32; PRODUCERS as usize],
     pub(crate) begun: u64,
-    /// Calls that told of each event whether it is stored.
+    /// The number of calls that reported a definite outcome for every event.
     pub(crate) certain: u64,
     pub(crate) refused_for_full_disk: u64,
-    /// The begin of the newest call whose acknowledgement took longer than a heartbeat.
+    /// The start time of the most recent call whose acknowledgement took longer than a heartbeat interval.
     pub(crate) late_ack: Option<Instant>,
 }
 
-/// A call that waits for its answer. Its outcome is unknown if it is dropped without one.
+/// An in-flight call. If it is dropped without a response, its outcome counts as unknown.
 pub(crate) struct Call<'a> {
     counts: &'a Mutex<CallCounts>,
     producer: usize,
@@ -35,7 +35,7 @@ impl<'a> Call<'a> {
         Self { counts, producer, began: Instant::now() }
     }
 
-    /// Gives the time that the call has waited.
+    /// Records the response and returns the call's latency.
     pub(crate) fn answer(self, outcomes: &[Result<Committed, Refusal>]) -> Duration {
         let (mut counts, waited) = (self.counts.lock(), self.began.elapsed());
         let refusals = || outcomes.iter().filter_map(|outcome| outcome.as_ref().err());

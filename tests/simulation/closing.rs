@@ -1,4 +1,4 @@
-//! The events that are published when nothing fails any more, until everything is settled.
+//! Events that are published after the faults have stopped, until everything is settled.
 
 use fanfare_node::Node;
 use tokio::time::Instant;
@@ -10,7 +10,7 @@ use crate::{
     world::World,
 };
 
-/// Publishes one more event, which the receiver takes. `number` is that of the next one.
+/// Publishes one event that the receiver will accept, and advances `number` past it.
 pub(crate) async fn publish(world: &World, node: &Node, account: &Account, number: &mut u32) {
     let mut name = EventName { account: account.number, key: CLOSING_KEY, number: *number };
     while is_poison(&name.id()) {

@@ -1,5 +1,5 @@
-//! One seed of a cluster: three nodes in one runtime, whose machines fail and whose links break while all of them are
-//! published to.
+//! Runs one seed against a three-node cluster in a single runtime. Machines and links fail while clients publish to all
+//! nodes.
 
 mod clients;
 mod faults;
@@ -44,17 +44,17 @@ use crate::{
     world::{Dice, End, Power, Topology, World},
 };
 
-/// Simulated time that a start of nodes with a majority may take.
+/// The simulated time within which nodes must start, provided that they have a quorum.
 const STARTED_WITHIN: Duration = Duration::from_secs(60);
-/// Simulated time after which a cluster without faults must have delivered everything.
+/// The simulated time within which a fault-free cluster must deliver everything.
 const SETTLED_WITHIN: Duration = Duration::from_secs(120);
-/// Simulated time after the last write by which each replica has applied it.
+/// The simulated time within which every replica must apply the last write.
 const CONVERGED_WITHIN: Duration = Duration::from_secs(5);
-/// A producer turns to another node when it has heard nothing for so long: longer than a node waits for a leader.
+/// How long a producer waits before it tries another node. This is longer than a node waits for a leader.
 const PRODUCER_PATIENCE: Duration = Duration::from_millis(2_200);
 const PRODUCER_PAUSE_MS_MAX: u64 = 120;
 
-/// Runs `seed`; prints a line of JSON with its verdict, and before it the trace if `prints`.
+/// Runs `seed` and prints the verdict as a line of JSON, preceded by the trace if `prints` is set.
 pub(crate) fn run(seed: u64, prints: bool) -> ExitCode {
     let dice = Dice::new(seed);
     let keys = seed::first_key(&dice);
@@ -70,7 +70,7 @@ pub(crate) fn run(seed: u64, prints: bool) -> ExitCode {
             biased;
             lived = cluster.live(&keys) => lived,
             () = cluster.condemned() => Ok(()),
-            () = tick(&world, 0) => unreachable!("time goes on"),
+            () = tick(&world, 0) => unreachable!("the ticker never finishes"),
         };
         if let Err(error) = lived {
             world.oracle.lock().violate(format!("{error:#}"));
@@ -79,7 +79,7 @@ pub(crate) fn run(seed: u64, prints: bool) -> ExitCode {
     });
     let ends = cluster.ends.lock().clone();
     let code = seed::report(&world, &ends, u64::try_from(elapsed.as_micros()).expect("a short simulation"));
-    // The tasks of three nodes end in no order that would matter.
+    // Skip the runtime's teardown. The verdict is already reported, so the remaining tasks do not matter.
     std::mem::forget(runtime);
     code
 }
@@ -91,13 +91,13 @@ pub(crate) struct Cluster {
     mood: Arc<Mutex<Mood>>,
     tasks: TaskTracker,
     ends: Mutex<Vec<End>>,
-    /// Set once they are made.
+    /// Set once the accounts have been created.
     accounts: OnceLock<Vec<Account>>,
-    /// Event types whose making was acknowledged while the cluster failed.
+    /// The event types whose creation was acknowledged during the faults.
     made_types: Mutex<Vec<String>>,
-    /// The node whose files are damaged at the moment; 0 of none.
+    /// The node whose files are currently damaged, or 0 if there is none.
     damaged: AtomicU64,
-    /// Clients write nothing for a while.
+    /// While set, clients do not write.
     is_quiet: AtomicBool,
 }
 
@@ -118,7 +118,7 @@ impl Cluster {
     }
 
     fn accounts(&self) -> &[Account] {
-        self.accounts.get().expect("clients begin when the accounts are made")
+        self.accounts.get().expect("accounts should be created before clients start")
     }
 
     fn any_member(&self) -> &Member {
@@ -137,7 +137,7 @@ impl Cluster {
         self.damaged.store(0, Ordering::Relaxed);
     }
 
-    /// Each node that is up hears the wall clocks of the others, as when they connect.
+    /// Exchanges wall clock readings between all running nodes, as happens when they connect.
     fn compare_clocks(&self) {
         let clocks = || self.members.iter().filter_map(|member| Some((member.number(), member.clock()?)));
         for (hearing, clock) in clocks() {
@@ -147,7 +147,7 @@ impl Cluster {
         }
     }
 
-    /// Returns when a promise is broken: nothing that follows would change the verdict.
+    /// Completes at the first violation, since nothing after it can change the verdict.
     async fn condemned(&self) {
         while self.world.oracle.lock().violation().is_none() {
             sleep(Duration::from_millis(10)).await;
@@ -197,7 +197,7 @@ impl Cluster {
         }
     }
 
-    /// Publishes for the producer `index`, each time through any node that runs.
+    /// Runs producer `index`, publishing each batch through a random running node.
     async fn produce(self: Arc<Self>, index: u32, tenant: fanfare_catalog::Tenant) {
         let dice = &self.world.dice;
         loop {
@@ -220,7 +220,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until everything that was published is delivered, and each node knows.
+    /// Waits until every node reports that all published events are settled.
     async fn settle(&self, accounts: &[Account]) -> anyhow::Result<()> {
         let deadline = Instant::now() + SETTLED_WITHIN;
         let mut number = 0;
@@ -235,13 +235,13 @@ impl Cluster {
                     closing::publish(&self.world, &life.node, account, &mut number).await;
                 }
             }
-            // The progress over the events just published is replicated before others are.
+            // Let the delivery progress for these events replicate before publishing more.
             sleep(Duration::from_millis(500.max(2 * self.world.advance_interval_ms))).await;
         }
         Ok(())
     }
 
-    /// Redrives or purges dead letters through any node, and waits until each node knows.
+    /// Redrives or purges dead letters through a random node, and waits until every node reports completion.
     async fn redrive(&self, accounts: &[Account]) -> anyhow::Result<()> {
         let deadline = Instant::now() + SETTLED_WITHIN;
         for account in accounts {
@@ -251,7 +251,11 @@ impl Cluster {
                 let Some(life) = member.running() else { continue };
                 let books = Accounting::new(&self.world, &life.node, account);
                 while books.redrives_run().await? {
-                    ensure!(Instant::now() < deadline, "a redrive does not end at node {}", member.number());
+                    ensure!(
+                        Instant::now() < deadline,
+                        "a redrive did not finish on node {}",
+                        member.number()
+                    );
                     sleep(Duration::from_millis(100)).await;
                 }
             }
@@ -266,7 +270,7 @@ impl Cluster {
         self.check_members()?;
         for member in &self.members {
             let number = member.number();
-            let Some(life) = member.running() else { anyhow::bail!("node {number} does not run") };
+            let Some(life) = member.running() else { anyhow::bail!("node {number} is not running") };
             for partition in 0..PARTITIONS {
                 let positions =
                     *life.node.directory.local(PartitionId::events(partition))?.positions().borrow();
@@ -287,10 +291,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Each replica is whole, and the members of each group are those that the catalog places, as each node sees them.
+    /// Checks on every node that no replica is damaged and that each Raft group's members match the catalog.
     fn check_members(&self) -> anyhow::Result<()> {
         for member in &self.members {
-            let Some(life) = member.running() else { anyhow::bail!("node {} does not run", member.number()) };
+            let Some(life) = member.running() else {
+                anyhow::bail!("node {} is not running", member.number())
+            };
             let MemberLife { number, node, .. } = &*life;
             let cluster = node.catalog.view().cluster.clone();
             let brokers: BTreeSet<ReplicaId> = cluster.brokers.keys().map(|id| ReplicaId(id.0)).collect();
@@ -309,9 +315,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// The node must have all that was acknowledged by any, and the same counts.
+    /// Checks that a node has every acknowledged event and the correct counters.
     async fn judge(&self, member: &Member, accounts: &[Account]) -> anyhow::Result<()> {
-        let Some(life) = member.running() else { anyhow::bail!("node {} does not run", member.number()) };
+        let Some(life) = member.running() else { anyhow::bail!("node {} is not running", member.number()) };
         self.check_catalog(&life).await?;
         for partition in 0..PARTITIONS {
             let positions = life.node.directory.local(PartitionId::events(partition))?.positions();

@@ -1,4 +1,4 @@
-//! How much one seed of a cluster has tried. A seed that tried little holds its promises, and proves little.
+//! Measures whether a cluster seed exercised enough behavior for a pass to be meaningful.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,8 @@ const ACKNOWLEDGED_MIN: usize = 500;
 const KEYS_MIN: usize = 20;
 const BITES_MIN: usize = 3;
 
-/// True if enough events of enough keys were acknowledged, enough faults have bitten, and a leader of events has changed.
+/// Returns `true` if enough events and keys were acknowledged, enough faults took effect, and an event partition
+/// changed its leader.
 pub(crate) fn counts(world: &World) -> bool {
     let oracle = world.oracle.lock();
     let published = oracle.acknowledged.iter().filter(|name| name.key != CLOSING_KEY);

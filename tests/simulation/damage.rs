@@ -1,4 +1,4 @@
-//! A byte that the disk no longer holds as it was written, found at the last start.
+//! Flips bits in segment files to simulate corruption that the node encounters after a restart.
 
 use std::{
     ops::Range,
@@ -12,35 +12,35 @@ use crate::{
     world::{Dice, End},
 };
 
-/// The fields of a segment's header, behind magic and version.
+/// The byte range of the segment header fields that follow the magic number and version.
 const HEADER_FIELDS: Range<u64> = 16..64;
 
-/// Flips a bit of one partition's events; gives the partition. None if nothing can be flipped that was synced for
-/// certain.
+/// Flips a bit in a random event partition and returns that partition. Returns `None` if the partition has no data that
+/// is known to be synced.
 pub(crate) fn flip(disk: &MemoryFileSystem, dice: &Dice, last_end: &End) -> Option<u16> {
     let partition = u16::try_from(dice.below(PARTITIONS.into())).expect("few partitions");
     let mut segments = segments(disk, partition);
     if *last_end != End::Stop {
-        // A crash may leave a torn end in the newest segment, which a flipped bit there cannot be told from.
+        // After a crash, a flipped bit in the newest segment is indistinguishable from a torn write.
         segments.pop();
     }
     let index = usize::try_from(dice.below((segments.len() as u64).max(1))).expect("few segments");
     let path = segments.get(index)?;
     let content = disk.content(path).expect("a file has content");
-    // What is not written yet is zeros.
+    // The unwritten part of a segment is all zeros.
     let written = content.iter().rposition(|byte| *byte != 0)? as u64 + 1;
     let mask = 1 << dice.below(8);
     disk.flip(path, dice.below(written), mask);
     Some(partition)
 }
 
-/// Breaks the newest segment of one partition's events, which a start notices at once; gives the partition. None if it has
-/// no events yet.
+/// Corrupts the header of a random event partition's newest segment, which the node detects at startup. Returns the
+/// partition, or `None` if it has no events yet.
 pub(crate) fn break_newest(disk: &MemoryFileSystem, dice: &Dice) -> Option<u16> {
     let partition = u16::try_from(dice.below(PARTITIONS.into())).expect("few partitions");
     let is_begun = |path: &PathBuf| {
         let content = disk.content(path).expect("a file has content");
-        // A segment made ahead of need is zeros.
+        // A preallocated segment is all zeros.
         content.iter().any(|byte| *byte != 0)
     };
     let newest = segments(disk, partition).into_iter().rfind(is_begun)?;
@@ -48,7 +48,7 @@ pub(crate) fn break_newest(disk: &MemoryFileSystem, dice: &Dice) -> Option<u16> 
     Some(partition)
 }
 
-/// Oldest first.
+/// Returns the paths of a partition's segments, oldest first.
 fn segments(disk: &MemoryFileSystem, partition: u16) -> Vec<PathBuf> {
     let directory = format!("logs/events-{partition}");
     let is_segment = |path: &Path| {

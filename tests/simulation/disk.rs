@@ -1,5 +1,4 @@
-//! The node's disk: one in memory that survives the node, with every operation in the trace and the moment at which the
-//! power fails.
+//! An in-memory disk that survives node restarts, traces every operation, and can lose power at a chosen point.
 
 use std::{
     io::{self, IoSlice},
@@ -20,13 +19,14 @@ use crate::{
     world::{Dice, End, Machine, Power, World},
 };
 
-/// Part of the paths of one partition's segments. An open file keeps the name that it was made with, which is rarely `.seg`.
+/// A path fragment that matches one partition's segments. Matching on `.seg` would miss most of them, because an open
+/// file keeps the name that it was created with.
 pub(crate) const SEGMENTS: &str = "/events-0/";
 
-/// The style of a power loss that tears every write. Those below it are drawn.
+/// The power-loss style that tears every write. Random styles are drawn from the values below it.
 const TEARING: u64 = 4;
 
-/// The disk of one life.
+/// The disk during one life of a node.
 #[derive(Clone)]
 pub(crate) struct SimulatedDisk {
     shared: Arc<Shared>,
@@ -40,20 +40,20 @@ struct Shared {
     state: Mutex<DiskState>,
 }
 
-/// A moment between two operations.
+/// A point between two disk operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Moment {
-    /// Before the operation that comes after so many.
+    /// After this many operations.
     Operation(u64),
-    /// After so many operations on files whose path has `part` in it.
+    /// After `passing` operations on files whose path contains `part`.
     After { part: &'static str, passing: u64 },
-    /// Before the sync that comes after so many of files or directories whose path has `part` in it: everything that
-    /// was written since the last one is at stake.
+    /// Just before a sync of a path that contains `part`, after skipping `passing` such syncs. Everything written since
+    /// the previous sync can be lost.
     BeforeSync { part: &'static str, passing: u64 },
 }
 
 impl Moment {
-    /// Notes the operation `what` on `path`; true if the life ends before it.
+    /// Counts the operation `what` on `path`. Returns `true` if the life ends before it.
     fn pass(&mut self, what: &str, path: &Path) -> bool {
         let is_at = |part: &str| path.to_string_lossy().contains(part);
         match self {
@@ -77,15 +77,15 @@ impl Moment {
 #[derive(Default)]
 struct DiskState {
     operations: u64,
-    /// How the life ends in the middle of the disk's work.
+    /// When and how to end the life between two operations.
     ending: Option<(Moment, End)>,
-    /// Calls that failed because the simulation wanted them to.
+    /// The number of operations that failed because of an injected fault.
     failures: u64,
-    /// A power loss tears every write that is not synced.
+    /// Whether a power loss tears every unsynced write.
     tears: bool,
-    /// Those of the power loss that ended the life.
+    /// The effects of the power loss that ended this life.
     losses: Losses,
-    /// The disk as the next life finds it.
+    /// The disk contents for the next life.
     left: Option<MemoryFileSystem>,
 }
 
@@ -99,17 +99,17 @@ impl SimulatedDisk {
         &self.shared.memory
     }
 
-    /// Ends the life at `moment`, if it comes.
+    /// Ends the life at `moment`, if it is reached.
     pub(crate) fn end_at(&self, moment: Moment, end: End) {
         self.shared.state.lock().ending = Some((moment, end));
     }
 
-    /// Calls of this life that failed.
+    /// Returns the number of operations that failed in this life.
     pub(crate) fn failures(&self) -> u64 {
         self.shared.state.lock().failures
     }
 
-    /// Lets a power loss tear every write that is not synced.
+    /// Makes a power loss tear every unsynced write.
     pub(crate) fn tear_writes(&self) {
         self.shared.state.lock().tears = true;
     }
@@ -123,10 +123,10 @@ impl SimulatedDisk {
         self.shared.end(&mut self.shared.state.lock(), end);
     }
 
-    /// Hands the disk over to the next life, as the end of this one left it.
+    /// Passes the disk, in the state in which this life left it, to the next life.
     pub(crate) fn hand_over(&self) {
         let left = self.shared.state.lock().left.take();
-        // An orderly stop leaves the disk as it is.
+        // A graceful shutdown loses nothing.
         let left = left.unwrap_or_else(|| self.shared.memory.crashed(|_| Keep::All));
         *self.shared.machine.disk.lock() = left;
     }
@@ -200,7 +200,7 @@ impl Shared {
     }
 }
 
-/// The unsynced changes that a power loss kept, lost and tore.
+/// The number of unsynced changes that a power loss kept, lost or tore.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Losses {
     kept: u64,
@@ -233,7 +233,7 @@ impl Losses {
     fn count(&self, world: &World) {
         for (fault, count) in [
             ("a power loss lost unsynced writes", self.lost_writes),
-            ("a power loss lost unsynced names", self.lost_names),
+            ("a power loss lost unsynced directory entries", self.lost_names),
             ("a power loss tore a write", self.torn),
         ] {
             if count > 0 {

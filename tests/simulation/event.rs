@@ -1,4 +1,4 @@
-//! The events of a simulation: all of an event follows from its account and its id.
+//! Simulated events. An event's content is derived entirely from its account and ID.
 
 use std::fmt;
 
@@ -10,16 +10,16 @@ use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) const SOURCE: &str = "/simulation";
-/// The producers are of these accounts in turn. There is one more than partitions: two share one, with the same keys and
-/// ids.
+/// The number of accounts, which are assigned to producers in turn. There is one more account than there are
+/// partitions, so two accounts with the same keys and IDs share a partition.
 pub(crate) const ACCOUNTS: u32 = 3;
-/// The key of the events that are published at the end, until everything is settled: their delivery proves that rejected
-/// ones are at fault themselves.
+/// The key of the events that are published at the end until everything is settled. Delivering them shows that the sink
+/// is healthy, which allows rejected events to be dead-lettered.
 pub(crate) const CLOSING_KEY: u32 = 1_000;
-/// Types of events; a key has events of one type.
+/// The event types. All events of a key have the same type.
 pub(crate) const TYPES: [&str; 2] = ["order.placed", "order.paid"];
 
-/// The event number `number` of an account's key; the first is 0.
+/// Identifies an event by its account, its key and its zero-based sequence number within that key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct EventName {
     pub(crate) account: u32,
@@ -27,7 +27,7 @@ pub(crate) struct EventName {
     pub(crate) number: u32,
 }
 
-/// A place in the stream `events`: partition and offset.
+/// A partition and offset in the `events` stream.
 pub(crate) type Place = (u16, u64);
 
 /// An event as a reader sees it.
@@ -42,7 +42,7 @@ impl EventName {
         format!("k{}-{}", self.key, self.number)
     }
 
-    /// The event of `account` with this id.
+    /// Parses the ID of an event that belongs to `account`.
     pub(crate) fn parse(account: u32, id: &str) -> Option<Self> {
         let (key, number) = id.strip_prefix('k')?.split_once('-')?;
         Some(Self { account, key: key.parse().ok()?, number: number.parse().ok()? })
@@ -61,7 +61,7 @@ impl EventName {
         format!("{version} of account {} {}", self.account, "x".repeat(length))
     }
 
-    /// True if `body` is the event as CloudEvents JSON, with a time added, and nothing else.
+    /// Returns `true` if `body` is exactly this event in CloudEvents JSON format, with a `time` added.
     pub(crate) fn is_json(self, body: &serde_json::Value) -> bool {
         let expected = serde_json::json!({
             "specversion": "1.0",
@@ -75,14 +75,14 @@ impl EventName {
         body["time"].is_string() && *body == expected
     }
 
-    /// The event as its producer sends it.
+    /// Encodes the event as its producer sends it.
     pub(crate) fn encode(self) -> Vec<u8> {
         self.encode_as(0)
     }
 
-    /// Another event under the same id, for another `version`.
+    /// Encodes an event with the same ID, but with data that depends on `version`.
     pub(crate) fn encode_as(self, version: u64) -> Vec<u8> {
-        // One attribute: several would be encoded in the order of a hash map.
+        // Use a single attribute, because several would be encoded in nondeterministic hash map order.
         let key = CloudEventAttributeValue { attr: Some(Attr::CeString(self.partition_key())) };
         let event = CloudEvent {
             id: self.id(),

@@ -1,4 +1,4 @@
-//! The faults that happened, for the report: a fault that was drawn and hit nothing does not count.
+//! Counts the faults that took effect, for the report.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ pub(crate) const DISK_FULL: &str = "a write found the disk full";
 #[derive(Debug, Default)]
 pub(crate) struct FaultCounts {
     counts: BTreeMap<&'static str, u64>,
-    /// Classes of faults that were drawn; true of one that bit.
+    /// The fault classes that were drawn, and whether each took effect at least once.
     classes: BTreeMap<&'static str, bool>,
     bites: usize,
 }
@@ -25,13 +25,13 @@ impl FaultCounts {
         self.counts.iter().map(|(fault, count)| (*fault, *count))
     }
 
-    /// A fault of the class is over.
+    /// Records a completed fault of the given class.
     pub(crate) fn add_drawn(&mut self, class: &'static str, has_bitten: bool) {
         *self.classes.entry(class).or_default() |= has_bitten;
         self.bites += usize::from(has_bitten);
     }
 
-    /// Faults that bit, of any class.
+    /// Returns the number of faults that took effect, across all classes.
     pub(crate) fn bites(&self) -> usize {
         self.bites
     }

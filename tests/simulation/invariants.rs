@@ -1,6 +1,7 @@
-//! The promises of the product, one file each. The [oracle](crate::oracle) gives them what clients and the receiver saw.
+//! Fanfare's guarantees, one per module. The [oracle](crate::oracle) passes them what the clients and the receiver
+//! observed.
 //!
-//! An invariant knows no fault and no planted bug. Its error is the broken promise, in words.
+//! Invariants are independent of the injected faults and planted bugs. Their errors describe the violation.
 
 pub(crate) mod durability;
 pub(crate) mod idempotence;

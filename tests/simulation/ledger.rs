@@ -1,4 +1,4 @@
-//! The receiver's ledger: the requests for each event and their answers. It records, and the invariants judge.
+//! Records the requests and responses for each event at the receiver, for the invariants to check.
 
 use std::collections::BTreeMap;
 
@@ -6,28 +6,28 @@ use fanfare_control::RedriveKind;
 
 use crate::{event::EventName, setup::Route};
 
-/// The number of a stretch of time in which one leader delivers from a partition and forgets nothing. It rises with each
-/// life of a node alone, and with each fail-over in a cluster.
+/// Identifies a period in which one leader delivers from a partition without losing its in-memory state. It increases
+/// with each restart of a single node, and with each failover in a cluster.
 pub(crate) type Tenure = u32;
 
-/// What a life of the node finds.
+/// The conditions at the start of a life.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LifeStart {
-    /// The life before ended in order, and without a fault of the disk: all that the receiver took is known.
+    /// The previous life ended with a graceful shutdown and no disk faults, so all deliveries are recorded.
     pub(crate) after_stop: bool,
-    /// The partition with a flipped bit. A leader that cannot read begins anew from the replicated progress, and rightly
-    /// repeats up to a window, as after a crash.
+    /// The partition with a flipped bit. After a read error, its leader restarts from the replicated progress and may
+    /// redeliver up to one window, as after a crash.
     pub(crate) damaged: Option<u16>,
-    /// The disk has lost what it said was durable: any event may come again.
+    /// The disk lost data that it had reported as synced, so any event may be redelivered.
     pub(crate) deceived: bool,
-    /// Other nodes take over within this life.
+    /// Failovers to other nodes can happen during this life.
     pub(crate) has_peers: bool,
 }
 
-/// The answer of the receiver to one event.
+/// The receiver's response to one event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// `heard` if nothing keeps the answer from the node.
+    /// The event was accepted. `heard` is set if the response reaches the node in time.
     Took {
         heard: bool,
     },
@@ -37,34 +37,34 @@ pub(crate) enum Answer {
 
 #[derive(Default)]
 pub(crate) struct Ledger {
-    /// Number of the present life; the first is 1.
+    /// The number of the current life, starting at 1.
     pub(crate) life: u32,
     pub(crate) start: LifeStart,
     pub(crate) requests: u64,
-    /// By path of the subscription, and key.
+    /// Keyed by the subscription's URL path and the event key.
     keys: BTreeMap<(&'static str, u32), KeyDeliveries>,
 }
 
-/// The events of one key, for one subscription.
+/// The deliveries of one key to one subscription.
 #[derive(Default)]
 struct KeyDeliveries {
-    /// By number.
+    /// Indexed by sequence number.
     events: Vec<EventDeliveries>,
-    /// No event before this number may come any more in this tenure. The events of a batch come again from the first one
-    /// on, until the node has heard that they are taken.
+    /// The lowest sequence number that may still arrive in this tenure. A batch is retried from its first event until
+    /// the node receives a success response.
     newest: Option<(Tenure, u32)>,
-    /// The same for the present redrive.
+    /// Like `newest`, for the current redrive.
     newest_redriven: Option<(Tenure, u32)>,
 }
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct EventDeliveries {
     pub(crate) fate: Fate,
-    /// Final refusals of requests with this event alone.
+    /// The number of permanent rejections of requests that contained only this event.
     pub(crate) rejections: u32,
-    /// The tenure in which the node heard that the event is taken, if no request came since.
+    /// The tenure in which the node received a success response, unless the event has been sent again since.
     pub(crate) heard_in: Option<Tenure>,
-    /// The event's dead letter may have been redriven: all requests from then on are of a redrive.
+    /// The event's dead letter may have been redriven, so all further requests belong to a redrive.
     pub(crate) is_redriven: bool,
     pub(crate) is_purged: bool,
 }
@@ -74,19 +74,19 @@ pub(crate) enum Fate {
     #[default]
     Open,
     Taken,
-    /// A later event of the key came before this one was taken: it must be a dead letter by then.
+    /// A later event of the key arrived before this one was accepted, so this one must have been dead-lettered.
     Passed,
 }
 
-/// One event of a request, and the ledger as the event found it.
+/// One event of a request, with the ledger's state before it arrived.
 #[derive(Clone, Copy)]
 pub(crate) struct Arrival {
     pub(crate) path: &'static str,
     pub(crate) name: EventName,
     pub(crate) tenure: Tenure,
-    /// Number of the request's first event of the same key.
+    /// The sequence number of the request's first event with the same key.
     pub(crate) first_of_key: u32,
-    /// Number of the key's newest event of this tenure; of a redriven letter, that of the newest letter.
+    /// The key's newest sequence number in this tenure. For a redriven event, the newest redriven one.
     pub(crate) newest_of_key: Option<u32>,
     pub(crate) before: EventDeliveries,
 }
@@ -110,7 +110,7 @@ impl Ledger {
         events.iter().map(arrive).collect()
     }
 
-    /// Records the answer to a request of `tenure`.
+    /// Records the response to a request that was sent in `tenure`.
     pub(crate) fn answered(&mut self, route: Route, events: &[EventName], tenure: Tenure, answer: Answer) {
         for name in events {
             let key = self.key_with(route, *name);
@@ -123,14 +123,14 @@ impl Ledger {
                         key.newest = key.newest.max(Some((tenure, name.number)));
                     }
                 }
-                // Among others, the event need not be the one at fault.
+                // In a batch, another event may have caused the rejection.
                 Answer::Rejected if events.len() == 1 => event.rejections += 1,
                 Answer::Rejected | Answer::Failed => {}
             }
         }
     }
 
-    /// The dead letter of the event may leave the list by a redrive or purge that begins now.
+    /// Records that a redrive or purge that starts now may remove the event's dead letter.
     pub(crate) fn withdraw(&mut self, route: Route, name: EventName, kind: RedriveKind) {
         let key = self.key_with(route, name);
         key.newest_redriven = None;
@@ -146,12 +146,12 @@ impl Ledger {
         events.and_then(|events| events.get(name.number as usize)).copied().unwrap_or_default()
     }
 
-    /// True if the present leader need not know of an answer that was heard in `tenure`.
+    /// Returns `true` if the current leader may have no record of a response that was received in `tenure`.
     pub(crate) fn may_be_forgotten(&self, tenure: Tenure) -> bool {
         tenure != self.life || self.start.deceived || self.start.has_peers
     }
 
-    /// The event's key, with the event.
+    /// Returns the entry for the event's key, extended to include the event.
     fn key_with(&mut self, route: Route, name: EventName) -> &mut KeyDeliveries {
         let (key, length) = (self.keys.entry((route.path, name.key)).or_default(), name.number as usize + 1);
         if key.events.len() < length {
@@ -162,7 +162,7 @@ impl Ledger {
 }
 
 impl KeyDeliveries {
-    /// The event `name` comes in a request with `events`.
+    /// Records that `name` arrived in a request with `events`.
     fn arrive(&mut self, route: Route, name: EventName, events: &[EventName], tenure: Tenure) -> Arrival {
         let (earlier, rest) = self.events.split_at_mut(name.number as usize);
         let before = rest[0];

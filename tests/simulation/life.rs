@@ -1,4 +1,4 @@
-//! One life of the node: a runtime of its own, from the start to a crash, a stop or the end of the simulation.
+//! Runs one *life* of a node in its own runtime: from startup until a crash, a shutdown or the end of the simulation.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -33,17 +33,17 @@ use crate::{
     world::{End, Machine, Power, World},
 };
 
-/// Simulated time after which a node without faults must have delivered everything.
+/// The simulated time within which a fault-free node must deliver everything.
 const SETTLED_WITHIN: Duration = Duration::from_secs(120);
-/// Simulated time that a start may take.
+/// The simulated time within which a node must start.
 const STARTED_WITHIN: Duration = Duration::from_secs(60);
-/// Simulated time that an orderly stop may take.
+/// The simulated time within which a graceful shutdown must complete.
 const STOPPED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Chance in percent that dead letters are redriven or purged, each time that the log was read.
+/// The probability, in percent, of redriving or purging dead letters after each read of the log.
 const REDRIVE_CHANCE: u64 = 10;
 
-/// Chance in percent that they are once more when all is settled.
+/// The probability, in percent, of a final redrive or purge once everything is settled.
 const LAST_REDRIVE_CHANCE: u64 = 50;
 
 /// One life of the node.
@@ -51,20 +51,20 @@ pub(crate) struct Life {
     pub(crate) number: u64,
     pub(crate) world: Arc<World>,
     pub(crate) machine: Arc<Machine>,
-    /// The keys of the accounts, as far as they are made.
+    /// The API keys of the accounts created so far.
     pub(crate) keys: Arc<Mutex<Vec<NewKey>>>,
     pub(crate) plan: LifePlan,
-    /// Simulated time at its beginning, since the first start.
+    /// The simulated time at which this life starts, relative to the first startup.
     pub(crate) started_us: u64,
 }
 
-/// Result of one life.
+/// The result of one life.
 pub(crate) struct Lived {
     pub(crate) end: End,
     pub(crate) elapsed_us: u64,
-    /// A sync lied, and the power failed after it.
+    /// A sync reported success without persisting anything, and the power failed afterwards.
     pub(crate) deceived: bool,
-    /// The node stopped in order, and no call of the disk had failed.
+    /// The node shut down gracefully and no disk operation failed.
     pub(crate) is_orderly: bool,
 }
 
@@ -81,7 +81,7 @@ struct Running {
 }
 
 impl Life {
-    /// Runs to the end, and hands the disk over to the next life.
+    /// Runs the life to its end and passes the disk to the next one.
     pub(crate) fn run(self) -> Lived {
         let seed = self.world.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(self.number);
         let runtime = runtime(seed);
@@ -97,13 +97,14 @@ impl Life {
                 biased;
                 end = power.off() => end,
                 end = Box::pin(self.live(seed, power.clone(), disk.clone())) => end,
-                () = ticking => unreachable!("time goes on"),
+                () = ticking => unreachable!("the ticker never finishes"),
             };
             let elapsed_us = u64::try_from(began.elapsed().as_micros()).expect("a short life");
             Lived { end, elapsed_us, deceived: false, is_orderly: false }
         });
         end_at_panic(&world, &power);
-        // A task that panics shuts the runtime down: the program would abort. With the power off, nobody looks.
+        // A panicking task shuts down the runtime, just as the real binary would abort. Panics after the power is off
+        // are ignored.
         let mut lived = catch_unwind(AssertUnwindSafe(|| runtime.block_on(living.0))).unwrap_or_else(|_| {
             let end = End::Exit("it panicked".to_owned());
             Lived { end, elapsed_us: 0, deceived: false, is_orderly: false }
@@ -117,11 +118,11 @@ impl Life {
             && disk.failures() == 0
             && !was_deceived
         {
-            world.oracle.lock().violate(format!("the node ended without a fault of the disk: {reason}"));
+            world.oracle.lock().violate(format!("the node exited without a disk fault: {reason}"));
         }
         world.trace.add(format_args!("life ends: {:?}", lived.end));
         disk.hand_over();
-        // From here on nobody looks: tasks are dropped wherever they are, as the machine drops them.
+        // Nothing is observed from here on. Tasks are dropped wherever they are, as in a real crash.
         power.cut(lived.end.clone());
         drop(runtime);
         lived
@@ -146,8 +147,8 @@ impl Life {
     }
 }
 
-/// A panic ends the simulation with a verdict, right where it happens: unwinding through the tasks of a runtime may
-/// panic once more, and the process would abort without one.
+/// Installs a hook that prints a verdict and exits at the first panic. Unwinding through the runtime's tasks could
+/// panic again and abort the process without a verdict.
 pub(crate) fn end_at_panic(world: &World, power: &Arc<Power>) {
     let (seed, power) = (world.seed, power.clone());
     std::panic::set_hook(Box::new(move |panic| {
@@ -159,7 +160,7 @@ pub(crate) fn end_at_panic(world: &World, power: &Arc<Power>) {
     }));
 }
 
-/// Keeps the trace's time, which its lines begin with.
+/// Keeps the trace's timestamp up to date.
 pub(crate) async fn tick(world: &World, started_us: u64) {
     let began = Instant::now();
     loop {
@@ -255,7 +256,7 @@ impl Running {
         }
     }
 
-    /// Reads the whole log again and again for `time`.
+    /// Reads the whole log repeatedly for `time`.
     async fn watch(&self, node: &Node, accounts: &[Account], time: Duration) {
         let until = Instant::now() + time;
         while Instant::now() < until {
@@ -286,23 +287,23 @@ impl Running {
             let Err(error) = self.read_partition(node, accounts, partition).await else { continue };
             self.world.trace.add(format_args!("read {partition} failed: {error:#}"));
             if self.plan.deceived {
-                self.world.count("a lying sync was told");
+                self.world.count("data loss from a lying sync was reported");
                 continue;
             }
             if self.plan.damaged == Some(partition) {
-                self.world.count("a flipped bit was told");
+                self.world.count("a flipped bit was reported");
                 continue;
             }
             let refusal = error.downcast_ref::<ReadRefusal>();
             let is_lost = matches!(refusal, Some(ReadRefusal::Read(ReadError::DataLoss { .. })));
-            // Damage of one partition is no reason for another to answer anything but its events.
+            // Damage to one partition must not cause reads of another to fail.
             if is_lost || self.plan.damaged.is_some() {
                 self.blame(format!("{error:#}"));
             }
         }
     }
 
-    /// Reads a partition as each of its accounts, and compares what they see together with what was promised before.
+    /// Reads a partition as each of its accounts, and checks the combined result against earlier acknowledgements.
     async fn read_partition(&self, node: &Node, accounts: &[Account], partition: u16) -> anyhow::Result<()> {
         let handle = node.directory.local(PartitionId::events(partition))?;
         let before = *handle.positions().borrow();
@@ -316,21 +317,21 @@ impl Running {
         }
         let log_start = handle.positions().borrow().log_start.0;
         self.world.check_trim(partition, log_start);
-        // After a lie the end may be missing: what is there must be what was published, without gaps.
+        // After a lying sync the tail may be missing, but the rest must match what was published and have no gaps.
         let promised_end = if self.plan.deceived { 0 } else { promised_end };
         let whole = log_start..promised_end.max(before.high_watermark.0);
         self.world.oracle.lock().read(partition, before.log_start.0, whole, &events);
         Ok(())
     }
 
-    /// The node failed in some way: a fault of the disk may be the reason, and nothing else.
+    /// Records a failure as a violation, unless a disk fault or power loss can explain it.
     fn blame(&self, failure: String) {
         if self.disk.failures() == 0 && !self.power.is_off() && !self.plan.deceived {
-            self.world.oracle.lock().violate(format!("without a fault of the disk: {failure}"));
+            self.world.oracle.lock().violate(format!("without a disk fault: {failure}"));
         }
     }
 
-    /// An orderly stop.
+    /// Shuts the node down gracefully.
     async fn stop(&self, node: &Node) -> End {
         if timeout(STOPPED_WITHIN, node.shutdown()).await.is_err() {
             self.blame(format!("the node did not stop within {STOPPED_WITHIN:?}"));
@@ -339,12 +340,12 @@ impl Running {
         End::Stop
     }
 
-    /// No faults any more: everything that was published is delivered in bounded time, and every count is exact.
+    /// Checks that, once the faults stop, every event is settled in bounded time and every counter is exact.
     async fn finish(&self, node: &Node, all_accounts: &[Account]) -> End {
         sleep(Duration::from_secs(2)).await;
         self.world.producers.lock().iter_mut().for_each(|producer| producer.end());
         self.read_all(node, all_accounts).await;
-        // What can be read of a damaged partition was right. More is not promised for it, and all for the others.
+        // A damaged partition only guarantees that readable events are correct, which was just checked.
         let accounts: Vec<&Account> =
             all_accounts.iter().filter(|account| self.plan.damaged != Some(account.partition)).collect();
         let accounts = accounts.as_slice();
@@ -359,7 +360,7 @@ impl Running {
             for account in accounts {
                 closing::publish(&self.world, node, account, &mut number).await;
             }
-            // The advance of the event just published is replicated before another one is.
+            // Let the delivery progress for these events replicate before publishing more.
             sleep(Duration::from_millis(500.max(2 * self.world.advance_interval_ms))).await;
         }
         self.read_all(node, all_accounts).await;
@@ -368,13 +369,13 @@ impl Running {
             if redrives {
                 self.redrive(node, account).await;
             }
-            // Those of earlier lives go on, too.
+            // Also wait for redrives that started in earlier lives.
             let books = Accounting::new(&self.world, node, account);
             while books.redrives_run().await.unwrap_or_default() && Instant::now() < deadline {
                 sleep(Duration::from_millis(100)).await;
             }
             if let Err(error) = books.check().await {
-                self.world.oracle.lock().violate(format!("the last look failed: {error:#}"));
+                self.world.oracle.lock().violate(format!("the final accounting check failed: {error:#}"));
             }
         }
         self.stop(node).await
@@ -409,7 +410,7 @@ impl Running {
     }
 }
 
-/// The producers of `accounts`.
+/// Returns the producers that belong to `accounts`.
 fn producers_of<'a>(
     producers: &'a [ProducerState],
     accounts: &'a [&Account],
@@ -424,7 +425,7 @@ fn subscriptions<'a>(accounts: &'a [&Account]) -> impl Iterator<Item = (Tenant, 
     })
 }
 
-/// Changes the receiver's mood from time to time.
+/// Changes the receiver's behavior at random intervals.
 async fn moods(world: Arc<World>, mood: Arc<Mutex<Mood>>, plan: LifePlan) {
     loop {
         sleep(Duration::from_millis(world.dice.between(100, 3_000))).await;
@@ -434,13 +435,13 @@ async fn moods(world: Arc<World>, mood: Arc<Mutex<Mood>>, plan: LifePlan) {
     }
 }
 
-/// Gives a full disk room again.
+/// Frees up space on the disk after `after_ms`.
 async fn free_disk(disk: SimulatedDisk, after_ms: u64) {
     sleep(Duration::from_millis(after_ms)).await;
     disk.memory().leave_free(1 << 40);
 }
 
-/// Sets the wall clock off, once in a while.
+/// Applies the planned wall clock jumps at random intervals.
 async fn jump_clock(world: Arc<World>, simulation: Simulation, plan: LifePlan) {
     for jump_ms in plan.clock_jumps_ms {
         sleep(Duration::from_millis(world.dice.between(100, 3_000))).await;

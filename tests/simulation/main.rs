@@ -1,8 +1,8 @@
-//! `simulate`: whole nodes, and clusters of them, from one number.
+//! `simulate`: deterministic simulation of a single node or a cluster.
 //!
-//! A seed decides everything that happens: what is published, what fails, where the node crashes, how the receiver
-//! behaves. The node is the product's own, from its log to its webhooks; simulated are the disk, the network, time,
-//! randomness and threads. A seed that fails is run again with `simulate replay`.
+//! The seed determines everything that happens: which events are published, which faults occur, where the node crashes
+//! and how the receiver behaves. The node runs the production code, from the log to webhook delivery. The disk,
+//! network, clock, randomness and threads are simulated. Use `simulate replay` to reproduce a failing seed.
 
 mod accounting;
 mod calls;
@@ -37,13 +37,13 @@ use fanfare_environment::Bug;
 use self::runner::Runner;
 
 const USAGE: &str = "usage:
-  simulate [cluster] run FROM TO [BUG]  runs the seeds FROM..TO, each in a process of its own, and reports
-  simulate [cluster] sweep TO [BUG]     runs seeds below TO with each planted bug until one catches the bug
-  simulate [cluster] seed N [BUG]       runs one seed and prints its verdict
-  simulate [cluster] replay N [BUG]     the same, with all that happens
-With the word cluster, a seed decides about three nodes, and else about one.";
+  simulate [cluster] run FROM TO [BUG]  Run the seeds FROM..TO in separate processes and print a report
+  simulate [cluster] sweep TO [BUG]     For each planted bug, find a seed below TO that detects it
+  simulate [cluster] seed N [BUG]       Run one seed and print its verdict
+  simulate [cluster] replay N [BUG]     Run one seed and print its full trace and verdict
+Add `cluster` to simulate three nodes instead of one.";
 
-/// The word that chooses three nodes.
+/// The argument that selects a three-node cluster.
 const CLUSTER: &str = "cluster";
 
 fn main() -> ExitCode {
@@ -81,7 +81,7 @@ fn named(text: &str) -> Option<Bug> {
     Bug::ALL.iter().copied().find(|bug| format!("{bug:?}") == text)
 }
 
-/// Plants the bug that is named, if one is.
+/// Enables the named bug, if any. Returns `None` if the arguments are invalid.
 fn planted(words: &[&str]) -> Option<()> {
     match words {
         [] => Some(()),

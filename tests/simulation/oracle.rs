@@ -1,5 +1,5 @@
-//! The judge: shows the [invariants](crate::invariants) what producers were told, what readers saw and what the receiver
-//! got, and keeps the first promise that was broken.
+//! Passes everything that producers, readers and the receiver observe to the [invariants](crate::invariants), and
+//! records the first violation.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +35,7 @@ use crate::{
 pub(crate) struct Oracle {
     /// The partition of each account.
     partitions: BTreeMap<u32, u16>,
-    /// Never acknowledged, and not published any more: nobody knows if they are stored, until a reader sees them.
+    /// Events that their producer abandoned without an acknowledgement. They may or may not be stored.
     given_up: BTreeSet<EventName>,
     pub(crate) acknowledged: BTreeSet<EventName>,
     pub(crate) ledger: Ledger,
@@ -48,7 +48,7 @@ pub(crate) struct Oracle {
     violation: Option<String>,
 }
 
-/// A request that the receiver has yet to answer.
+/// A request that the receiver has not responded to yet.
 pub(crate) struct OpenRequest {
     route: Route,
     events: Vec<EventName>,
@@ -64,7 +64,7 @@ impl Oracle {
         self.violation.get_or_insert(text);
     }
 
-    /// Runs the check of an invariant.
+    /// Runs an invariant check and records any violation.
     pub(crate) fn judge(&mut self, check: impl FnOnce(&mut Self) -> anyhow::Result<()>) {
         if let Err(broken) = check(self) {
             self.violate(format!("{broken:#}"));
@@ -75,12 +75,12 @@ impl Oracle {
         self.partitions.extend(accounts.iter().map(|account| (account.number, account.partition)));
     }
 
-    /// A producer begins a call with the event.
+    /// Records that a producer started a call with this event.
     pub(crate) fn sent(&mut self, name: EventName) {
         self.refusals.send(name);
     }
 
-    /// A producer has `waited`, and is told what has become of its event.
+    /// Records the outcome that a producer received after `waited`.
     pub(crate) fn told(&mut self, name: EventName, outcome: &Result<Committed, Refusal>, waited: Duration) {
         let committed = match outcome {
             Ok(committed) => committed,
@@ -95,34 +95,34 @@ impl Oracle {
         self.put(name, place);
     }
 
-    /// A producer does not publish its event any more, which may be stored.
+    /// Records that a producer stopped retrying an event, which may still be stored.
     pub(crate) fn gave_up(&mut self, name: EventName) {
         self.given_up.insert(name);
     }
 
-    /// Events that may be stored although nobody saw them.
+    /// Returns the abandoned events that may be stored but have not been read.
     pub(crate) fn uncertain(&self) -> impl Iterator<Item = EventName> {
         self.given_up.iter().copied().filter(|name| !self.is_stored(*name))
     }
 
-    /// True if the event was acknowledged, or seen by a reader.
+    /// Returns `true` if the event was acknowledged or read.
     pub(crate) fn is_stored(&self, name: EventName) -> bool {
         self.identities.places().contains_key(&name)
     }
 
-    /// Every event that is or was in the log.
+    /// Returns every event that is known to have been stored.
     pub(crate) fn stored(&self) -> impl Iterator<Item = EventName> {
         self.identities.places().keys().copied()
     }
 
-    /// A producer is told that another event has its event's id.
+    /// Checks the rejection that a producer received for reusing an event ID.
     pub(crate) fn conflicted(&mut self, name: EventName, refusal: &Refusal) {
         if let Refusal::Conflict { partition, offset } = refusal {
             self.judge(|oracle| oracle.identities.check_conflict(name, (*partition, offset.0)));
         }
     }
 
-    /// The event is durable from now on.
+    /// Records that the event is durably stored at `place`.
     fn put(&mut self, name: EventName, place: Place) {
         self.judge(|oracle| {
             oracle.offsets.put(name, place)?;
@@ -132,12 +132,12 @@ impl Oracle {
         });
     }
 
-    /// End of what was acknowledged or seen in a partition.
+    /// Returns the offset after the last acknowledged or read event of a partition.
     pub(crate) fn promised_end(&self, partition: u16) -> u64 {
         self.offsets.end(partition)
     }
 
-    /// The readers of all accounts have read a partition from `log_start` on, and must have found all of `whole`.
+    /// Checks what all accounts read from a partition, starting at `log_start`. It must cover every offset in `whole`.
     pub(crate) fn read(&mut self, partition: u16, log_start: u64, whole: Range<u64>, events: &[SeenEvent]) {
         for event in events {
             let place = (partition, event.offset);
@@ -150,7 +150,7 @@ impl Oracle {
         self.judge(|_| durability::check_whole(partition, whole, events));
     }
 
-    /// The receiver gets a request from `node`, after so many `takeovers`. None if nobody published its events.
+    /// Records a request from `node`. Returns `None` if it contains an event that was never published.
     pub(crate) fn request(
         &mut self,
         node: u64,
@@ -159,7 +159,7 @@ impl Oracle {
         takeovers: Takeovers,
     ) -> Option<OpenRequest> {
         let Some((route, events)) = named(path, bodies) else {
-            self.violate(format!("{path} got {bodies:?}, and not all of them were published"));
+            self.violate(format!("{path} received events that were never published: {bodies:?}"));
             return None;
         };
         for (name, body) in events.iter().zip(bodies) {
@@ -181,12 +181,12 @@ impl Oracle {
 
     fn check_arrival(&mut self, node: u64, partition: u16, arrival: &Arrival) -> anyhow::Result<()> {
         let LifeStart { after_stop, damaged, deceived, has_peers } = self.ledger.start;
-        // Dead letters are sent by the leader of the partition that keeps them, whose tenures are not counted.
+        // Redrives are sent by the leader of the dead-letter partition, whose tenures are not tracked.
         if deceived || damaged == Some(partition) || has_peers && arrival.before.is_redriven {
             return Ok(());
         }
         self.leaders.check_sender(node, partition, arrival)?;
-        // An event that its producer gave up may be stored behind later ones.
+        // An abandoned event may be stored after later events of its key.
         if !self.given_up.contains(&arrival.name) {
             delivery_order::check(arrival)?;
         }
@@ -200,7 +200,7 @@ impl Oracle {
         self.ledger.answered(request.route, &request.events, request.tenure, answer);
     }
 
-    /// A leader shows everything of `route` below an offset as settled.
+    /// Records that a leader reports all events of `route` below `offset` as settled.
     pub(crate) fn settled_below(&mut self, route: Route, offset: u64) {
         let partition = self.partitions[&route.account];
         self.judge(|oracle| {
@@ -208,14 +208,13 @@ impl Oracle {
         });
     }
 
-    /// Nothing of `route` is pending any more; `due` are its events, `letters` its dead letters.
+    /// Runs the final checks for `route` once nothing is pending. `due` holds all of its events.
     pub(crate) fn all_settled(&mut self, route: Route, due: &[EventName], letters: &Letters<'_>) {
         self.judge(|oracle| completeness::check_all(&oracle.ledger, route, due, letters));
         self.judge(|oracle| oracle.cursors.check_untaken(&oracle.ledger, route, letters));
     }
 
-    /// A dead letter of `route` must hold the bytes of an event of the route, and tell why that event is one. Gives the
-    /// event.
+    /// Checks that a dead letter holds an unmodified event of `route` and has a valid reason. Returns the event.
     pub(crate) fn dead_letter(
         &mut self,
         route: Route,
@@ -225,19 +224,22 @@ impl Oracle {
         let event = Event::parse(&letter.event).ok();
         let name = event.and_then(|event| EventName::parse(route.account, event.id));
         let Some(name) = name.filter(|name| route.matches(*name) && letter.event == name.encode()) else {
-            self.violate(format!("{} has a dead letter of no event of its own: {letter:?}", route.path));
+            self.violate(format!(
+                "{} has a dead letter that matches none of its events: {letter:?}",
+                route.path
+            ));
             return None;
         };
         let place = (letter.partition, letter.offset.0);
         if self.identities.places().get(&name).is_some_and(|known| *known != place) {
-            self.violate(format!("the dead letter of {name} names {place:?}"));
+            self.violate(format!("the dead letter of {name} has the wrong position {place:?}"));
         }
         self.judge(|oracle| completeness::check_reason(&oracle.ledger, route, name, letter, retention));
         Some(name)
     }
 }
 
-/// The route of a request's path, and the events of its account with the ids of `bodies`.
+/// Returns the route for a request path and the names of the events in `bodies`.
 fn named(path: &str, bodies: &[Value]) -> Option<(Route, Vec<EventName>)> {
     let route = Route::of(path)?;
     let name = |body: &Value| EventName::parse(route.account, body["id"].as_str()?);

@@ -1,4 +1,4 @@
-//! The faults of one life, drawn before it begins.
+//! The faults of one life, chosen randomly before it starts.
 
 use fanfare_log::memory::Failure;
 
@@ -13,25 +13,25 @@ use crate::{
 pub(crate) struct LifePlan {
     pub(crate) first_mood: Mood,
     moods: &'static [Mood],
-    /// None in the last life, which ends when everything is delivered.
+    /// When and how the life ends. `None` for the last life, which ends when everything is settled.
     pub(crate) end_after_ms: Option<(u64, End)>,
-    /// The life ends there, if the moment comes before.
+    /// Ends the life earlier if the disk reaches this moment first.
     end_at: Option<(Moment, End)>,
     disk_fault: Option<DiskFault>,
-    /// A full disk has room again after this time.
+    /// The time after which a full disk has free space again.
     pub(crate) room_after_ms: u64,
-    /// The system moves so few bytes at a time.
+    /// The maximum number of bytes per read or write, to simulate short transfers.
     transfer_bytes_max: Option<usize>,
-    /// Moves of the wall clock, in milliseconds.
+    /// The wall clock jumps, in milliseconds.
     pub(crate) clock_jumps_ms: Vec<i64>,
     pub(crate) pause_ms_max: u64,
     /// The partition with a flipped bit.
     pub(crate) damaged: Option<u16>,
-    /// The disk has answered a sync and lost what was to be durable.
+    /// An earlier life lost data that the disk had reported as synced.
     pub(crate) deceived: bool,
 }
 
-/// A fault of the disk after so many calls of its kind.
+/// A disk fault that occurs after `passing` successful operations of the same kind.
 #[derive(Clone, Copy, Debug)]
 enum DiskFault {
     Call {
@@ -44,11 +44,11 @@ enum DiskFault {
     Sync {
         passing: u64,
     },
-    /// A sync succeeds and makes nothing durable.
+    /// A sync reports success without persisting anything.
     Lie {
         passing: u64,
     },
-    /// Only so much fits in any more.
+    /// The disk has only `free_bytes` left.
     Full {
         free_bytes: u64,
     },
@@ -56,13 +56,13 @@ enum DiskFault {
 
 const WELL: &[Mood] = &[Mood::Well];
 const FINE: &[Mood] = &[Mood::Well, Mood::Well, Mood::Shaky];
-/// The receiver was repaired.
+/// The receiver has been fixed and accepts the events that it used to reject.
 const MENDED: &[Mood] = &[Mood::Mended];
 const STORMY: &[Mood] =
     &[Mood::Well, Mood::Shaky, Mood::Shaky, Mood::Failing, Mood::Throttling, Mood::Hanging, Mood::Refusing];
-/// The receiver is away for a whole life: a backlog grows that retention overtakes.
+/// The receiver is down for the whole life, so the backlog outlasts its retention.
 const AWAY: &[Mood] = &[Mood::Failing, Mood::Refusing];
-/// Parts of paths whose operations a crash may follow closely.
+/// Path fragments that select the operations around which a crash is injected.
 const PLACES: [&str; 6] = ["/files", ".seg", "/journal", "/pool", ".keys", "/logs"];
 
 impl LifePlan {
@@ -80,7 +80,7 @@ impl LifePlan {
         };
         let end_at = match dice.below(10) {
             _ if end == End::Stop => None,
-            // Only here is a frame torn: a few seeds in a hundred would come by this moment otherwise.
+            // Target segment syncs explicitly. Only they can tear a frame, and few seeds would hit one by chance.
             0..2 => Some(Moment::BeforeSync { part: SEGMENTS, passing: dice.between(20, 200) }),
             2..4 => Some(Moment::Operation(dice.below(2_000))),
             4..7 => Some(Moment::After { part: place(dice), passing: dice.between(1, 80) }),
@@ -102,7 +102,7 @@ impl LifePlan {
         }
     }
 
-    /// A life in which a sync lies, before the power fails.
+    /// Plans a life in which a sync falsely reports success and the power then fails.
     pub(crate) fn lying(dice: &Dice) -> Self {
         Self {
             end_after_ms: Some((dice.between(500, 4_000), End::PowerLoss)),
@@ -111,7 +111,7 @@ impl LifePlan {
         }
     }
 
-    /// The life after that: nothing is published, because nobody can say what is there.
+    /// Plans the life after a lying sync. It publishes nothing, because the contents of the log are unknown.
     pub(crate) fn deceived() -> Self {
         Self { deceived: true, ..Self::calm(Mood::Well, None) }
     }
@@ -120,7 +120,7 @@ impl LifePlan {
         matches!(self.disk_fault, Some(DiskFault::Lie { .. }))
     }
 
-    /// The last life: nothing fails any more, but for a bit of the partition `damaged`.
+    /// Plans the last life, which has no faults except a flipped bit in the partition `damaged`.
     pub(crate) fn calm(mood: Mood, damaged: Option<u16>) -> Self {
         let moods = if mood == Mood::Mended { MENDED } else { WELL };
         Self {
@@ -142,7 +142,7 @@ impl LifePlan {
         self.moods[usize::try_from(dice.below(self.moods.len() as u64)).expect("few moods")]
     }
 
-    /// Sets the faults of the disk.
+    /// Schedules the planned faults on `disk`.
     pub(crate) fn arm(&self, disk: &SimulatedDisk) {
         if let Some((moment, end)) = &self.end_at {
             disk.end_at(*moment, end.clone());

@@ -1,4 +1,4 @@
-//! Producers: each owns some keys, sends their events in order, and repeats what was not acknowledged until it is.
+//! Simulated producers. Each owns a few keys, publishes their events in order, and retries until they are acknowledged.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -14,16 +14,16 @@ use crate::{
 
 pub(crate) const PRODUCERS: u32 = 4;
 const BATCH_EVENTS_MAX: u64 = 6;
-/// Only the newest events of a key are repeated: older ones may have left the log, and with it the dedup window.
+/// How many of a key's newest events may be republished. Older ones may have left the log and the dedup window.
 const REPEATED_MAX: u64 = 8;
 
-/// The part of a producer that outlives the node.
+/// The producer state that survives node restarts.
 pub(crate) struct ProducerState {
-    /// Number of the next event of each key.
+    /// The next sequence number of each key.
     next: Vec<u32>,
-    /// Not acknowledged, in order.
+    /// The unacknowledged events, in order.
     pending: Vec<EventName>,
-    /// Simulated time at which each event was made, in microseconds since the first start.
+    /// When each event was created, in simulated microseconds since the first startup.
     made_us: BTreeMap<EventName, u64>,
     is_ended: bool,
 }
@@ -41,7 +41,7 @@ impl ProducerState {
         self.is_ended && self.pending.is_empty()
     }
 
-    /// True if the event may be published again at `now_us`.
+    /// Returns `true` if the event is recent enough to be republished at `now_us`.
     fn may_repeat(&self, name: EventName, now_us: u64, age_us_max: u64) -> bool {
         let made_us = self.made_us.get(&name).copied().unwrap_or_default();
         now_us.saturating_sub(made_us) <= age_us_max
@@ -70,7 +70,7 @@ impl Producer {
         }
     }
 
-    /// Publishes what comes next.
+    /// Publishes the next batch, and occasionally a duplicate or conflicting event.
     pub(crate) async fn step(&self) {
         if let Some(batch) = self.next_batch() {
             self.publish(&batch).await;
@@ -82,7 +82,7 @@ impl Producer {
         }
     }
 
-    /// The event number `number` of the producer's key `key`.
+    /// Returns the name of event `number` of this producer's key `key`.
     fn name(&self, key: u32, number: u32) -> EventName {
         let (account, earlier) = (self.index % ACCOUNTS, self.index / ACCOUNTS);
         EventName { account, key: earlier * self.world.topology.keys_per_producer() + key, number }
@@ -93,7 +93,7 @@ impl Producer {
             .expect("few keys")
     }
 
-    /// What is pending, or new events.
+    /// Returns the pending events, or new ones if none are pending.
     fn next_batch(&self) -> Option<Vec<EventName>> {
         let mut producers = self.world.producers.lock();
         let state = &mut producers[self.index as usize];
@@ -102,7 +102,7 @@ impl Producer {
             if state.may_repeat(name, now_us, age_us_max) {
                 state.pending.push(name);
             } else {
-                self.world.count("a producer gave up an event that may be stored");
+                self.world.count("a producer abandoned an event that may be stored");
                 self.world.oracle.lock().gave_up(name);
             }
         }
@@ -144,7 +144,7 @@ impl Producer {
         }
     }
 
-    /// Publishes an acknowledged event once more.
+    /// Republishes an acknowledged event.
     async fn repeat(&self) {
         if let Some(name) = self.any_acknowledged() {
             self.world.count("an acknowledged event was published again");
@@ -152,10 +152,10 @@ impl Producer {
         }
     }
 
-    /// Publishes another event under the id of an acknowledged one.
+    /// Publishes a different event with the ID of an acknowledged one.
     async fn contradict(&self) {
         let Some(name) = self.any_acknowledged() else { return };
-        self.world.count("another event was published under a known id");
+        self.world.count("a different event was published with an existing ID");
         let event = name.encode_as(1);
         let outcomes = self.ingest.publish(self.tenant, std::iter::once(event.as_slice())).await;
         if self.power.is_off() {
@@ -165,7 +165,8 @@ impl Producer {
         let mut oracle = self.world.oracle.lock();
         match &outcomes[0] {
             Ok(committed) => {
-                oracle.violate(format!("another event under the id of {name} was taken: {committed:?}"));
+                oracle
+                    .violate(format!("a different event with the ID of {name} was accepted: {committed:?}"));
             }
             Err(refusal) => oracle.conflicted(name, refusal),
         }

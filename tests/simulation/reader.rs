@@ -1,4 +1,4 @@
-//! A reader of all events of an account.
+//! Reads all events of an account.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +13,7 @@ use crate::{
     world::World,
 };
 
-/// Reads the account's events at `node`, from the oldest on.
-///
-/// # Errors
-/// If the node refuses the read.
+/// Reads the account's events from `node`, starting with the oldest.
 pub(crate) async fn read(
     world: &World,
     node: &Node,
@@ -25,11 +22,8 @@ pub(crate) async fn read(
     read_from(StartAt::Earliest, world, node, account).await
 }
 
-/// Reads the account's events at `node`, up to the end that the node has at the begin. An event that nobody published is a
-/// violation.
-///
-/// # Errors
-/// If the node refuses the read.
+/// Reads the account's events from `start` to the current end of the log on `node`. Records a violation for any event
+/// that was never published.
 pub(crate) async fn read_from(
     start: StartAt,
     world: &World,
@@ -51,7 +45,7 @@ pub(crate) async fn read_from(
             let name = event.and_then(|event| EventName::parse(account.number, event.id));
             let Some(name) = name else {
                 let place = (account.partition, stored.offset);
-                world.oracle.lock().violate(format!("{place:?} is no event that was published"));
+                world.oracle.lock().violate(format!("the event at {place:?} was never published"));
                 continue;
             };
             let hash = xxh3_64(&stored.bytes);

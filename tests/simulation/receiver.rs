@@ -1,4 +1,4 @@
-//! The receiver of webhooks, and the network in front of it: answers, refuses, delays, hangs and closes as the seed says.
+//! The simulated webhook receiver and its network. The seed determines when it responds, fails, hangs or disconnects.
 
 use std::{
     io,
@@ -27,23 +27,23 @@ use crate::{
 pub(crate) const HOST: &str = "receiver.test";
 const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(93, 184, 216, 34)), 80);
 const PIPE_BYTES: usize = 64 << 10;
-/// An answer that comes sooner is not too late for the node, which waits for a second from before it connects.
+/// A response within this time arrives before the node's one-second timeout, which includes connecting.
 const HEARD_WITHIN_MS: u64 = 900;
 
-/// How the receiver behaves at the moment.
+/// The receiver's current behavior.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mood {
-    /// Takes everything soon, but for poison.
+    /// Promptly accepts everything except poison events.
     Well,
-    /// Takes everything soon: what it refused for good before, too.
+    /// Promptly accepts everything, including poison events.
     Mended,
-    /// Takes most, and fails one request or another in each way.
+    /// Accepts most requests, and fails the others in a variety of ways.
     Shaky,
-    /// Answers 503.
+    /// Responds with 503.
     Failing,
-    /// Answers 429 with a delay.
+    /// Responds with 429 and `Retry-After`.
     Throttling,
-    /// Takes connections and never answers.
+    /// Accepts connections but never responds.
     Hanging,
     /// Refuses connections.
     Refusing,
@@ -51,7 +51,7 @@ pub(crate) enum Mood {
 
 /// The network of one life.
 pub(crate) struct SimulatedNetwork {
-    /// The node that sends over it.
+    /// The node that uses this network.
     pub(crate) node: u64,
     pub(crate) world: Arc<World>,
     pub(crate) power: Arc<Power>,
@@ -63,7 +63,7 @@ impl NetworkStack for SimulatedNetwork {
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
         Box::pin(async move {
             sleep(Duration::from_micros(self.world.dice.below(1_000))).await;
-            assert_eq!(host, HOST, "the one destination");
+            assert_eq!(host, HOST, "unexpected destination");
             Ok(vec![SocketAddr::new(ADDRESS.ip(), port)])
         })
     }
@@ -81,7 +81,7 @@ impl NetworkStack for SimulatedNetwork {
             self.tasks.spawn(async move {
                 let service =
                     service_fn(move |request| answer(world.clone(), sender.clone(), mood.clone(), request));
-                // A request that is to be cut off fails the connection.
+                // Ignore the error, which is how the receiver closes a connection without responding.
                 drop(http1::Builder::new().serve_connection(TokioIo::new(far), service).await);
             });
             Ok(Socket::Memory(near))
@@ -96,7 +96,7 @@ struct Sender {
     power: Arc<Power>,
 }
 
-/// What is done with one request.
+/// How the receiver handles one request.
 enum Treatment {
     Take { answers: bool, after_ms: u64 },
     Refuse(StatusCode),
@@ -138,11 +138,11 @@ async fn answer(
     let treatment = treatment(&world, *mood.lock(), &ids);
     let status = match treatment {
         Treatment::Hang => {
-            world.count("the receiver did not answer");
+            world.count("the receiver did not respond");
             return std::future::pending().await;
         }
         Treatment::Close => {
-            world.count("the receiver closed instead of an answer");
+            world.count("the receiver disconnected without responding");
             return Err(io::ErrorKind::ConnectionReset.into());
         }
         Treatment::Refuse(status) => {
@@ -163,29 +163,29 @@ async fn answer(
     world.trace.add(format_args!("answer {path} {ids:?} {status}"));
     world.oracle.lock().answered(&request, treatment.answer());
     if let Treatment::Take { answers: false, .. } = treatment {
-        world.count("the receiver closed after it had taken an event");
+        world.count("the receiver disconnected after accepting an event");
         return Err(io::ErrorKind::ConnectionReset.into());
     }
     let mut response = Response::new(Full::new(Bytes::new()));
     *response.status_mut() = status;
     if status == StatusCode::TOO_MANY_REQUESTS {
-        world.count("the receiver answered 429");
+        world.count("the receiver responded with 429");
         response.headers_mut().insert("retry-after", "1".parse().expect("a header"));
     }
     if status == StatusCode::SERVICE_UNAVAILABLE {
-        world.count("the receiver answered 503");
+        world.count("the receiver responded with 503");
     }
     Ok(response)
 }
 
-/// True for events that the receiver takes only when it is mended.
+/// Returns `true` for events that the receiver accepts only in [`Mood::Mended`].
 pub(crate) fn is_poison(id: &str) -> bool {
     xxh3_64(id.as_bytes()).is_multiple_of(61)
 }
 
 fn treatment(world: &World, mood: Mood, ids: &[&str]) -> Treatment {
     if ids.iter().any(|id| is_poison(id)) && !matches!(mood, Mood::Hanging | Mood::Refusing | Mood::Mended) {
-        world.count("the receiver rejected an event for good");
+        world.count("the receiver permanently rejected an event");
         return Treatment::Refuse(StatusCode::UNPROCESSABLE_ENTITY);
     }
     let dice = &world.dice;

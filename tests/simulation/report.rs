@@ -1,18 +1,18 @@
-//! The sum of many seeds' verdicts, and whether they have tried enough to prove anything.
+//! Aggregates the verdicts of many seeds and checks that their coverage is sufficient.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// Violations that the report names.
+/// The maximum number of violations that the report lists.
 const NAMED_MAX: usize = 20;
-/// Fewer seeds of clusters are not judged by their shares.
+/// The minimum number of cluster seeds for the coverage thresholds to apply.
 const SAMPLE_SEEDS_MIN: u64 = 100;
-/// Share of the seeds that drew a class of faults in which the class must bite.
+/// Each fault class must take effect in at least this percentage of the seeds that drew it.
 const BITTEN_PERCENT_MIN: u64 = 10;
-/// Share of the calls that may end with an unknown outcome, which promises nothing.
+/// The maximum percentage of calls with an unknown outcome. Such calls carry no guarantee that can be checked.
 const UNKNOWN_PERCENT_MAX: u64 = 2;
-/// Share of the seeds that must count: see [`crate::coverage`].
+/// The minimum percentage of seeds with sufficient coverage, as defined in [`crate::coverage`].
 const COUNTING_PERCENT_MIN: u64 = 90;
 
 pub(crate) fn violation(verdict: &Value) -> Option<String> {
@@ -30,9 +30,9 @@ pub(crate) struct Report {
     acknowledged: u64,
     requests: u64,
     repeats_max: u64,
-    /// Numbers of seeds.
+    /// The number of seeds in which each fault occurred.
     faults: BTreeMap<String, u64>,
-    /// By class of fault: the seeds that drew it, and those in which it bit.
+    /// For each fault class, the number of seeds that drew it and the number in which it took effect.
     classes: BTreeMap<String, (u64, u64)>,
     ends: BTreeMap<String, u64>,
     violations: BTreeMap<u64, String>,
@@ -71,7 +71,7 @@ impl Report {
         self.violations.is_empty() && self.weaknesses().is_empty()
     }
 
-    /// The reasons why the seeds of clusters prove too little.
+    /// Returns a message for each coverage threshold that the cluster seeds missed.
     fn weaknesses(&self) -> Vec<String> {
         if self.cluster_seeds < SAMPLE_SEEDS_MIN {
             return Vec::new();
@@ -79,40 +79,42 @@ impl Report {
         let rare =
             self.classes.iter().filter(|(_, (drawn, bitten))| bitten * 100 < drawn * BITTEN_PERCENT_MIN);
         let mut weaknesses: Vec<String> = rare
-            .map(|(class, _)| format!("in less than {BITTEN_PERCENT_MIN} % of its seeds {class}"))
+            .map(|(class, _)| {
+                format!("took effect in fewer than {BITTEN_PERCENT_MIN}% of its seeds: {class}")
+            })
             .collect();
         if self.unknown_calls * 100 > self.calls * UNKNOWN_PERCENT_MAX {
-            weaknesses.push(format!("more than {UNKNOWN_PERCENT_MAX} % of the calls ended unknown"));
+            weaknesses.push(format!("more than {UNKNOWN_PERCENT_MAX}% of calls had an unknown outcome"));
         }
         if self.counting_seeds * 100 < self.cluster_seeds * COUNTING_PERCENT_MIN {
-            weaknesses.push(format!("less than {COUNTING_PERCENT_MIN} % of the seeds count"));
+            weaknesses.push(format!("fewer than {COUNTING_PERCENT_MIN}% of seeds had sufficient coverage"));
         }
         weaknesses
     }
 
     pub(crate) fn print(&self, elapsed_s: f64) {
-        #[expect(clippy::cast_precision_loss, reason = "a number for people")]
+        #[expect(clippy::cast_precision_loss, reason = "only used for display")]
         let per_minute = self.seeds as f64 * 60.0 / elapsed_s;
         println!(
             "{} seeds, {:.0} s simulated, in {elapsed_s:.0} s: {per_minute:.0} seeds a minute",
             self.seeds, self.simulated_s
         );
         println!(
-            "{} events acknowledged, {} requests; at most {} events of a partition again after a crash",
+            "{} events acknowledged, {} requests; at most {} redeliveries per partition after a crash",
             self.acknowledged, self.requests, self.repeats_max
         );
         println!("lives ended: {:?}", self.ends);
         if self.cluster_seeds > 0 {
             println!(
-                "{} seeds count; {} of {} calls ended unknown",
+                "{} seeds had sufficient coverage; {} of {} calls had an unknown outcome",
                 self.counting_seeds, self.unknown_calls, self.calls
             );
-            println!("classes of faults: seeds in which one bit, of those that drew it:");
+            println!("fault classes (seeds where it took effect, of seeds that drew it):");
         }
         for (class, (drawn, bitten)) in &self.classes {
             println!("{bitten:>7} of {drawn:>4}  {class}");
         }
-        println!("what happened, and in how many seeds:");
+        println!("number of seeds in which each condition occurred:");
         for (fault, seeds) in &self.faults {
             println!("{seeds:>7}  {fault}");
         }
@@ -120,9 +122,9 @@ impl Report {
             println!("seed {seed} failed: {violation}");
         }
         for weakness in self.weaknesses() {
-            println!("the run proves too little: {weakness}");
+            println!("insufficient coverage: {weakness}");
         }
-        println!("{} seeds failed; `simulate replay SEED` shows what happens", self.violations.len());
+        println!("{} seeds failed; run `simulate replay SEED` to see a trace", self.violations.len());
     }
 }
 
@@ -133,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_that_hold_and_try_too_little_do_not_pass() {
+    fn insufficient_coverage_fails_the_run() {
         let passes = |change: Value| {
             let mut verdict =
                 json!({ "counts": true, "calls": 100, "unknown_calls": 2, "classes": { "cut": true } });

@@ -1,13 +1,13 @@
-//! The part of retention that a seed decides, and what producers may expect of it.
+//! The retention setting of a seed, and the limits that follow from it.
 
 use crate::world::Dice;
 
-/// Length of the dedup window, below which nothing is trimmed.
+/// The length of the dedup window. Events within it are never trimmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retention {
-    /// Longer than the simulation: every repeat is recognised, and nothing is trimmed.
+    /// Longer than the simulation, so every duplicate is detected and nothing is trimmed.
     Ample,
-    /// Some seconds: logs are trimmed, and retention overtakes events that are not delivered.
+    /// A few seconds, so logs are trimmed and undelivered events can reach the end of their retention.
     Short,
 }
 
@@ -23,8 +23,8 @@ impl Retention {
         }
     }
 
-    /// An event is not published again that was published first longer ago: the repeat must be appended within the
-    /// dedup window, and a node may take a while for that.
+    /// Returns the maximum age at which an event is republished. It leaves the node enough time to append the duplicate
+    /// within the dedup window.
     pub(crate) fn repeat_age_us_max(self) -> u64 {
         match self {
             Self::Ample => u64::MAX,
@@ -32,17 +32,17 @@ impl Retention {
         }
     }
 
-    /// True if retention may overtake an event of that age.
+    /// Returns `true` if an event of this age may have reached the end of its retention.
     pub(crate) fn overtakes(self, age_ms: u64) -> bool {
         self == Self::Short && age_ms >= self.dedup_window_ms()
     }
 
-    /// The wall clock jumps by so much at most, either way: far more than events are kept for.
+    /// Returns the largest wall clock jump in either direction, which is far longer than the retention.
     pub(crate) fn clock_jump_ms_max(self) -> u64 {
         2 * 86_400_000
     }
 
-    /// Longest life, so that a life without a crash meets a check of retention.
+    /// Returns the maximum length of a life. It is long enough for a retention check to run.
     pub(crate) fn life_ms_max(self) -> u64 {
         match self {
             Self::Ample => 6_000,
@@ -50,7 +50,7 @@ impl Retention {
         }
     }
 
-    /// Chance in percent that the receiver is away for a whole life.
+    /// Returns the probability, in percent, that the receiver is down for a whole life.
     pub(crate) fn away_chance(self) -> u64 {
         match self {
             Self::Ample => 20,

@@ -1,4 +1,4 @@
-//! Many seeds: a process for each, as many at once as there are processors, and one report.
+//! Runs many seeds in parallel, one process per seed, and reports the combined result.
 
 use std::{
     collections::BTreeMap,
@@ -20,20 +20,20 @@ use crate::{
     report::{Report, violation},
 };
 
-/// Real time that a seed may take.
+/// The wall-clock timeout for one seed.
 const REAL_TIME_MAX: Duration = Duration::from_secs(120);
-/// The violation of a seed that ended without a verdict. It proves nothing about a planted bug.
-const NO_VERDICT: &str = "it gave no verdict: it panicked, or took more than two minutes";
+/// The violation reported for a seed that exits without a verdict. It does not count as detecting a planted bug.
+const NO_VERDICT: &str = "no verdict: the process panicked or ran for more than two minutes";
 
-/// Runs seeds, each in a process of its own.
+/// Runs each seed in a separate process.
 #[derive(Clone, Copy)]
 pub(crate) struct Runner {
-    /// The seeds decide about three nodes, not one.
+    /// Whether to simulate three nodes instead of one.
     pub(crate) is_cluster: bool,
 }
 
 impl Runner {
-    /// Runs `seeds`, and reports. Fails if any of them does, or if together they prove too little.
+    /// Runs `seeds` and prints a report. Fails if any seed fails or the combined coverage is insufficient.
     pub(crate) fn run(self, seeds: Range<u64>, bug: Option<Bug>) -> ExitCode {
         let began = Instant::now();
         let report = Mutex::new(Report::default());
@@ -47,7 +47,7 @@ impl Runner {
         if report.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 
-    /// Runs seeds below `end` with each of `bugs` until one is caught. Fails if a bug is not.
+    /// Searches the seeds below `end` for one that detects each of `bugs`. Fails if a bug goes undetected.
     pub(crate) fn sweep(self, end: u64, bugs: &[Bug]) -> ExitCode {
         let mut missed = false;
         for &bug in bugs {
@@ -70,9 +70,9 @@ impl Runner {
         if missed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
     }
 
-    /// What one seed's process says.
+    /// Runs one seed in a child process and returns its verdict.
     fn verdict(self, seed: u64, bug: Option<Bug>) -> Value {
-        let program = std::env::current_exe().expect("a program has a path");
+        let program = std::env::current_exe().expect("the current executable should have a path");
         let mut command = Command::new(program);
         command
             .args(self.is_cluster.then_some(CLUSTER))
@@ -91,7 +91,7 @@ impl Runner {
     }
 }
 
-/// Calls `look` with each seed in order, on as many threads as there are processors, until one answers false.
+/// Calls `look` with each seed in order, using one thread per CPU, until a call returns `false`.
 fn each(seeds: Range<u64>, look: impl Fn(u64) -> bool + Sync) {
     let (next, goes_on) = (AtomicU64::new(seeds.start), AtomicBool::new(true));
     thread::scope(|scope| {
@@ -111,10 +111,10 @@ fn each(seeds: Range<u64>, look: impl Fn(u64) -> bool + Sync) {
     });
 }
 
-/// The output of a program that ends in time, or is ended.
+/// Runs `command` and returns its output. Kills the process if it exceeds the timeout.
 fn output(mut command: Command) -> Output {
     let program = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let program = program.expect("the program starts again");
+    let program = program.expect("the child process should start");
     let (id, ended) = (program.id().to_string(), Arc::new((Mutex::new(false), Condvar::new())));
     let watching = ended.clone();
     let watch = thread::spawn(move || {
@@ -123,11 +123,11 @@ fn output(mut command: Command) -> Output {
         let (ended, _) =
             changed.wait_timeout_while(ended, REAL_TIME_MAX, |ended| !*ended).expect("no thread panics");
         if !*ended {
-            // A program that is gone by now has not been waited for: its number is still its own.
+            // Even if the child has just exited, it has not been reaped, so its PID cannot have been reused.
             drop(Command::new("kill").args(["-9", &id]).status());
         }
     });
-    let output = program.wait_with_output().expect("a program has an output");
+    let output = program.wait_with_output().expect("the child's output should be readable");
     *ended.0.lock().expect("no thread panics") = true;
     ended.1.notify_one();
     watch.join().expect("no thread panics");

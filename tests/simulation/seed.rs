@@ -1,4 +1,4 @@
-//! One seed from its first start to its verdict.
+//! Runs one seed against a single node, from the first startup to the verdict.
 
 use std::{process::ExitCode, sync::Arc};
 
@@ -21,16 +21,16 @@ use crate::{
     world::{Dice, End, Machine, Topology, World},
 };
 
-/// Chance in percent that a sync of the last life but one lies.
+/// The probability, in percent, that a sync falsely reports success in the second-to-last life.
 const LIE_CHANCE: u64 = 10;
-/// Chance in percent that the disk has lost a bit by the last start.
+/// The probability, in percent, that a bit is flipped before the last startup.
 const DAMAGE_CHANCE: u64 = 20;
-/// Chance in percent that the receiver takes what it had refused for good, when nothing fails any more.
+/// The probability, in percent, that the receiver accepts previously rejected events in the last life.
 const MENDED_CHANCE: u64 = 50;
-/// Chance in percent that progress waits for long before it is replicated.
+/// The probability, in percent, that delivery progress is replicated at a long interval.
 const LONG_ADVANCE_CHANCE: u64 = 30;
 
-/// Runs `seed`; prints a line of JSON with its verdict, and before it the trace if `prints`.
+/// Runs `seed` and prints the verdict as a line of JSON, preceded by the trace if `prints` is set.
 pub(crate) fn run(seed: u64, prints: bool) -> ExitCode {
     let dice = Dice::new(seed);
     let keys = first_key(&dice);
@@ -78,12 +78,12 @@ pub(crate) fn run(seed: u64, prints: bool) -> ExitCode {
     report(&world, &ends, started_us)
 }
 
-/// The known keys: that of the first account.
+/// Returns the initial list of API keys, which contains only the first account's key.
 pub(crate) fn first_key(dice: &Dice) -> Arc<Mutex<Vec<NewKey>>> {
     Arc::new(Mutex::new(vec![NewKey::generate(&KeyDice(dice.clone()), Role::Operator)]))
 }
 
-/// The world at its beginning; prints its trace if `prints`.
+/// Creates the initial world. Its trace is printed if `prints` is set.
 pub(crate) fn world(
     seed: u64,
     dice: &Dice,

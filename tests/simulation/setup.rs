@@ -1,4 +1,4 @@
-//! The accounts, sinks and subscriptions of a simulation: made at the first start, found again at each later one.
+//! The simulation's accounts, sinks and subscriptions. They are created at the first startup and reused afterwards.
 
 use fanfare_catalog::{NewKey, Role, Tenant};
 use fanfare_control::{
@@ -16,16 +16,16 @@ use crate::{
     receiver::HOST,
 };
 
-/// Below what a window holds, so that the events of one key can be of several batches.
+/// Smaller than the delivery window, so that the events of one key can span several batches.
 const BATCH_EVENTS_MAX: u32 = 6;
 
-/// One subscription: its path at the receiver, its account and its types.
+/// A subscription's URL path, account and event types.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Route {
     pub(crate) path: &'static str,
     pub(crate) account: u32,
     types: &'static [&'static str],
-    /// Several events come in one request, which is taken or refused as a whole.
+    /// Whether events are sent in batches, which the receiver accepts or rejects as a whole.
     batch_events: bool,
 }
 
@@ -41,13 +41,13 @@ impl Route {
         ROUTES.into_iter().find(|route| route.path == path)
     }
 
-    /// True if the subscription's events are of the event's account and type.
+    /// Returns `true` if the event's account and type match the subscription.
     pub(crate) fn matches(self, name: EventName) -> bool {
         self.account == name.account && self.types.contains(&name.event_type())
     }
 }
 
-/// A route and its subscription's id.
+/// A route and the ID of its subscription.
 #[derive(Clone, Debug)]
 pub(crate) struct RoutedSubscription {
     pub(crate) route: Route,
@@ -57,13 +57,13 @@ pub(crate) struct RoutedSubscription {
 pub(crate) struct Account {
     pub(crate) number: u32,
     pub(crate) tenant: Tenant,
-    /// The partition of its events.
+    /// The partition that holds the account's events.
     pub(crate) partition: u16,
     pub(crate) subscriptions: Vec<RoutedSubscription>,
 }
 
 impl Account {
-    /// Makes what is missing of each account; `keys` are the known ones, by the account's number.
+    /// Creates any missing accounts and resources. `keys` holds the known API keys, indexed by account number.
     pub(crate) async fn ensure_all(node: &Node, keys: &Mutex<Vec<NewKey>>) -> anyhow::Result<Vec<Self>> {
         let mut accounts: Vec<Self> = Vec::new();
         for number in 0..ACCOUNTS {
@@ -71,7 +71,7 @@ impl Account {
             let shares = accounts.iter().any(|other| other.partition == account.partition);
             anyhow::ensure!(
                 shares == (number >= PARTITIONS.into()),
-                "an account has a partition of its own while one is free"
+                "accounts must share a partition only when no partition is unused"
             );
             accounts.push(account);
         }
@@ -124,8 +124,8 @@ impl Account {
     }
 }
 
-/// A key of an account besides the first, which is made if it is not there. A crash may have left it without a known
-/// key.
+/// Creates an API key for an account other than the first, and the account itself if necessary. After a crash, the
+/// account may exist without a known key.
 async fn other_account(node: &Node, number: u32) -> anyhow::Result<NewKey> {
     let name = format!("account {number}");
     let view = node.catalog.view();

@@ -1,4 +1,4 @@
-//! The running hash of one seed: every message, disk operation and applied entry, in the order in which they happened.
+//! A running hash of every message, disk operation and applied entry of one seed, in order.
 
 use std::{fmt, sync::Arc};
 
@@ -12,20 +12,20 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::node::PARTITIONS;
 
-/// Messages of the product's log that the report counts, and the events that they tell of.
+/// The node's log messages that the report counts, each with its description in the report.
 const TOLD: [(&str, &str); 2] = [
     ("installed a snapshot", "a replica was filled by a snapshot"),
     ("truncating entries", "entries that no majority had were cut"),
 ];
 
-/// The message with which a leader begins to deliver, before the index of its partition.
+/// The message that a leader logs when it starts delivering. The partition index follows it.
 const TAKEOVER: &str = "delivery begins from the replicated progress partition=events/";
 
-/// How often a leader has begun to deliver, by partition.
+/// The number of times that a leader has started delivering, per partition.
 pub(crate) type Takeovers = [u32; PARTITIONS as usize];
 
-/// Shared by everything that happens in a simulation. Two runs of a seed have the same hash, or one of them did something
-/// that the seed does not decide.
+/// The trace that all parts of a simulation share. If two runs of a seed produce different hashes, something is
+/// nondeterministic.
 #[derive(Clone)]
 pub(crate) struct Trace(Arc<Mutex<Running>>);
 
@@ -33,9 +33,9 @@ struct Running {
     hash: u64,
     lines: u64,
     prints: bool,
-    /// Simulated time of the line, in microseconds since the first start.
+    /// The current simulated time, in microseconds since the first startup.
     now_us: u64,
-    /// How often each of [`TOLD`] was logged.
+    /// How often each message in [`TOLD`] was logged.
     told: [u64; TOLD.len()],
     takeovers: Takeovers,
 }
@@ -81,23 +81,23 @@ impl Trace {
         }
     }
 
-    /// Forgets the events so far: a cluster is founded now.
+    /// Resets the message counts, to exclude what was logged during bootstrap.
     pub(crate) fn forget_told(&self) {
         self.0.lock().told = [0; TOLD.len()];
     }
 
-    /// The events that the product's log tells of.
+    /// Returns the descriptions of the counted messages that were logged at least once.
     pub(crate) fn told(&self) -> impl Iterator<Item = &'static str> {
         let told = self.0.lock().told;
         told.into_iter().zip(TOLD).filter(|(count, _)| *count > 0).map(|(_, (_, event))| event)
     }
 
-    /// Snapshots that replicas have installed.
+    /// Returns the number of snapshots that replicas have installed.
     pub(crate) fn snapshots(&self) -> u64 {
         self.0.lock().told[0]
     }
 
-    /// Uncommitted tails that replicas have cut.
+    /// Returns the number of uncommitted tails that replicas have truncated.
     pub(crate) fn truncations(&self) -> u64 {
         self.0.lock().told[1]
     }
@@ -115,7 +115,7 @@ impl Trace {
     }
 }
 
-/// What the product logs is a part of the trace; applied entries come this way.
+/// Adds the node's log output, which includes every applied entry, to the trace.
 pub(crate) struct TraceLayer(pub(crate) Trace);
 
 impl<S: Subscriber> Layer<S> for TraceLayer {

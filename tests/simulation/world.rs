@@ -1,4 +1,4 @@
-//! The part of a simulation that outlives the nodes: machines, receiver, producers, oracle, and the randomness behind them.
+//! The simulation state that survives node restarts: machines, receiver, producers, oracle and random number generator.
 
 use std::sync::{
     Arc,
@@ -16,7 +16,7 @@ use crate::{
     retention::Retention, trace::Trace,
 };
 
-/// Random numbers of the world, apart from those of the node.
+/// The simulation's random number generator, which is separate from the node's.
 #[derive(Clone)]
 pub(crate) struct Dice(Arc<Mutex<StdRng>>);
 
@@ -25,7 +25,7 @@ impl Dice {
         Self(Arc::new(Mutex::new(StdRng::seed_from_u64(seed))))
     }
 
-    /// A number below `end`, which is not 0.
+    /// Returns a number in `0..end`. `end` must not be 0.
     pub(crate) fn below(&self, end: u64) -> u64 {
         self.0.lock().random_range(0..end)
     }
@@ -34,7 +34,7 @@ impl Dice {
         self.0.lock().random_range(low..=high)
     }
 
-    /// True in `percent` of 100 cases.
+    /// Returns `true` with a probability of `percent` percent.
     pub(crate) fn chance(&self, percent: u64) -> bool {
         self.below(100) < percent
     }
@@ -44,20 +44,20 @@ impl Dice {
     }
 }
 
-/// The end of a life of the node.
+/// How a life of a node ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// The machine lost its power: what was not synced may be gone.
+    /// The machine lost power. Unsynced data may be lost.
     PowerLoss,
-    /// The process was killed: the system still has what was written.
+    /// The process was killed. The operating system keeps everything that was written.
     Kill,
-    /// The process stopped in order.
+    /// The process shut down gracefully.
     Stop,
-    /// The process ended itself, for this reason.
+    /// The process exited on its own for the given reason.
     Exit(String),
 }
 
-/// The power of the simulated machine. Nothing that happens after its end is seen by anybody.
+/// The power supply of a simulated machine. Nothing that the node does after the power is cut is observable.
 #[derive(Default)]
 pub(crate) struct Power {
     is_off: AtomicBool,
@@ -67,7 +67,7 @@ pub(crate) struct Power {
 }
 
 impl Power {
-    /// The power of a machine with more than a disk: `on_off` takes the rest from the node at the same moment.
+    /// Creates a power supply that calls `on_off` when it is cut, to disconnect resources other than the disk.
     pub(crate) fn with(on_off: impl Fn() + Send + Sync + 'static) -> Self {
         Self { on_off: Some(Box::new(on_off)), ..Self::default() }
     }
@@ -76,7 +76,7 @@ impl Power {
         self.is_off.load(Ordering::Relaxed)
     }
 
-    /// Ends the life; the first end counts.
+    /// Ends the life. Only the first call has an effect.
     pub(crate) fn cut(&self, end: End) {
         if !self.is_off.swap(true, Ordering::Relaxed) {
             *self.end.lock() = Some(end);
@@ -97,7 +97,7 @@ impl Power {
     }
 }
 
-/// The part of a machine that outlives the node on it.
+/// The machine state that survives node restarts.
 #[derive(Default)]
 pub(crate) struct Machine {
     pub(crate) disk: Mutex<MemoryFileSystem>,
@@ -111,7 +111,7 @@ pub(crate) enum Topology {
 }
 
 impl Topology {
-    /// The keys of a producer follow those of the one before of its account.
+    /// Returns the number of keys per producer. Producers of the same account use consecutive key ranges.
     pub(crate) fn keys_per_producer(self) -> u32 {
         match self {
             Self::Node => 4,
@@ -119,8 +119,8 @@ impl Topology {
         }
     }
 
-    /// The lines of the product's log that are a part of the trace. A node alone has no takeovers: its leaders must forget
-    /// nothing within one life.
+    /// Returns the filter for log lines that are included in the trace. Takeover messages are excluded for a single
+    /// node, because its leaders must not lose any delivery state within one life.
     pub(crate) fn log_filter(self) -> &'static str {
         match self {
             Self::Node => "info,fanfare_raft::storage::apply=trace,openraft=warn",
@@ -135,7 +135,7 @@ pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) topology: Topology,
     pub(crate) retention: Retention,
-    /// Progress that is not urgent is replicated after this.
+    /// How often non-urgent delivery progress is replicated.
     pub(crate) advance_interval_ms: u64,
     pub(crate) trace: Trace,
     pub(crate) dice: Dice,
@@ -150,7 +150,7 @@ impl World {
         self.faults.lock().add(fault);
     }
 
-    /// A replica's log of `partition` begins at `log_start`.
+    /// Checks that a replica of `partition` may have been trimmed to `log_start`.
     pub(crate) fn check_trim(&self, partition: u16, log_start: u64) {
         if log_start > 0 {
             self.count("the log was trimmed");
@@ -161,9 +161,9 @@ impl World {
     /// Counts a dead letter by its reason.
     pub(crate) fn count_letter(&self, reason: &str) {
         self.count(match reason {
-            "retention" => "retention overtook an event",
+            "retention" => "an undelivered event reached the end of its retention",
             "rejected" => "a rejected event became a dead letter",
-            _ => "a dead letter has another reason",
+            _ => "an event was dead-lettered for another reason",
         });
     }
 }

@@ -1,4 +1,4 @@
-//! Clients of a failing cluster: what one node has acknowledged, each node must show from then on.
+//! Clients that check linearizability during faults: a write acknowledged by one node must be visible on every node.
 
 use std::{
     collections::BTreeMap,
@@ -14,13 +14,13 @@ use tokio::time::{sleep, timeout};
 use super::{Cluster, member::MemberLife};
 use crate::{node::PARTITIONS, reader};
 
-/// A client gives up a call after this.
+/// The timeout for each client call.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// The newest events of a partition that a reader asks for.
+/// How many of a partition's newest events a reader requests.
 const TAIL_EVENTS: u64 = 12;
 
 impl Cluster {
-    /// Reads the newest events through any node, again and again.
+    /// Repeatedly reads the newest events through a random node.
     pub(super) async fn read_often(self: Arc<Self>) {
         let dice = &self.world.dice;
         loop {
@@ -52,7 +52,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A node may say that it cannot answer now. It may not lack what was acknowledged.
+    /// Checks a failed read. A node may be unavailable, but it must not report that acknowledged events are missing.
     fn judge_refusal(&self, life: &MemberLife, partition: u16, refusal: &ReadRefusal) {
         let is_lacking = match refusal {
             ReadRefusal::Read(ReadError::Ahead { .. }) => true,
@@ -68,7 +68,7 @@ impl Cluster {
         }
     }
 
-    /// Makes event types through any node, and looks for them at others.
+    /// Creates event types through random nodes and checks that they are visible on others.
     pub(super) async fn change_catalog(self: Arc<Self>) {
         let dice = &self.world.dice;
         for number in 0_u32.. {
@@ -97,7 +97,7 @@ impl Cluster {
         }
     }
 
-    /// The node shows each event type whose making was acknowledged by any.
+    /// Checks that the node has every event type whose creation was acknowledged.
     pub(super) async fn check_catalog(&self, life: &MemberLife) -> anyhow::Result<()> {
         let made = self.made_types.lock().clone();
         life.node.catalog.ensure_linearizable().await?;
@@ -108,7 +108,7 @@ impl Cluster {
             self.world
                 .oracle
                 .lock()
-                .violate(format!("node {node} lacks the event type {missing}, which was made"));
+                .violate(format!("node {node} lacks the event type {missing}, which was created"));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The faults of a cluster, one after another: each is over before the next one begins, and tells whether it has bitten.
+//! Injects faults into a cluster one at a time, and records whether each one took effect.
 
 mod disks;
 mod links;
@@ -18,13 +18,14 @@ use super::{
 };
 use crate::{coverage, event::ACCOUNTS, node::PARTITIONS, receiver::Mood, retention::Retention};
 
-/// A seed goes on with faults until it counts, up to so many.
+/// The maximum number of faults per seed. Injection stops earlier once the seed has enough coverage.
 const FAULTS_MAX: usize = 10;
-/// A fault that is to hit a leader at work waits for one so long.
+/// How long a fault that targets a busy leader waits for one.
 const LEADER_PATIENCE_MS: u64 = 100;
-/// Simulated time in which a cluster must have mended itself.
+/// The simulated time within which a cluster must repair itself.
 const MENDED_WITHIN: Duration = Duration::from_secs(20);
-/// The receiver takes no event that it has refused for good: two leaders may ask, and both are right.
+/// Excludes [`Mood::Mended`]. Two leaders may send the same event, so the receiver must not accept an event that it has
+/// previously rejected.
 const MOODS: [Mood; 7] =
     [Mood::Well, Mood::Well, Mood::Shaky, Mood::Failing, Mood::Throttling, Mood::Hanging, Mood::Refusing];
 
@@ -51,7 +52,7 @@ enum Fault {
     Damage,
 }
 
-/// Each class as often as it stands here.
+/// The faults to draw from. A class that is listed more than once is drawn more often.
 const FAULTS: [Fault; 24] = [
     Fault::Kill,
     Fault::Kill,
@@ -80,33 +81,33 @@ const FAULTS: [Fault; 24] = [
 ];
 
 impl Fault {
-    /// The class, and what its bite is.
+    /// Returns the name of the class in reports, which describes what it means for the fault to take effect.
     fn name(self) -> &'static str {
         match self {
-            Self::Kill => "a kill hit a leader with appends under way",
+            Self::Kill => "a leader was killed with appends in flight",
             Self::PowerLoss(1) => "a power loss of one node dropped or tore an unsynced write",
             Self::PowerLoss(2) => "a power loss of two nodes dropped or tore an unsynced write",
             Self::PowerLoss(_) => "a power loss of all nodes dropped or tore an unsynced write",
             Self::TornWrite => "a write was torn",
-            Self::Transfer => "a leader with appends under way gave its leadership away",
-            Self::RestartInTurn => "restarts in turn moved leaderships",
-            Self::CrashBetween => "the one follower that a leader reached was killed and started at once",
-            Self::StayAway => "a node that was away for long needed a snapshot",
-            Self::Replace => "an empty node took a lost one's place",
-            Self::ClockJump => "a leader did not follow its wall clock",
-            Self::CutOff => "a cut hit a leader with appends under way",
-            Self::CutOneWay => "a cut in one direction hit a leader with appends under way",
-            Self::UncommittedTail => "an uncommitted tail was cut",
-            Self::Delay => "slow links held an acknowledgement up for longer than a heartbeat",
-            Self::Disturb => "disturbed links lost, repeated and swapped messages",
-            Self::FailedCall => "a call of a disk failed with EIO",
+            Self::Transfer => "a leader transferred leadership with appends in flight",
+            Self::RestartInTurn => "a rolling restart moved leadership",
+            Self::CrashBetween => "a leader's only reachable follower was killed and restarted",
+            Self::StayAway => "a node needed a snapshot after a long outage",
+            Self::Replace => "an empty node replaced a lost node",
+            Self::ClockJump => "a leader ignored a jump of its wall clock",
+            Self::CutOff => "a leader was isolated with appends in flight",
+            Self::CutOneWay => "a one-way cut hit a leader with appends in flight",
+            Self::UncommittedTail => "an uncommitted tail was truncated",
+            Self::Delay => "slow links delayed an acknowledgement by more than a heartbeat",
+            Self::Disturb => "links dropped, duplicated and reordered messages",
+            Self::FailedCall => "a disk operation failed with EIO",
             Self::FullDisk => "a full disk failed a write or a publish",
-            Self::SlowDisk => "a slow disk held an acknowledgement up for longer than a heartbeat",
-            Self::Damage => "a damaged replica was replaced by itself",
+            Self::SlowDisk => "a slow disk delayed an acknowledgement by more than a heartbeat",
+            Self::Damage => "a damaged replica was replaced automatically",
         }
     }
 
-    /// True if the fault has bitten.
+    /// Injects the fault and returns `true` if it took effect.
     async fn inject(self, injector: &Injector<'_>) -> anyhow::Result<bool> {
         match self {
             Self::Kill => processes::kill(injector).await,
@@ -131,7 +132,7 @@ impl Fault {
     }
 }
 
-/// Draws the faults of a cluster, and finds their victims.
+/// Chooses random faults and the nodes that they target.
 pub(super) struct Injector<'a> {
     cluster: &'a Cluster,
 }
@@ -159,14 +160,14 @@ impl<'a> Injector<'a> {
     fn draw(&self) -> Fault {
         let world = &self.cluster.world;
         match FAULTS[usize::try_from(world.dice.below(FAULTS.len() as u64)).expect("few faults")] {
-            // Logs that are not trimmed have all that a node missed.
+            // Without trimming, a node can always catch up from the log and never needs a snapshot.
             Fault::StayAway if world.retention == Retention::Ample => Fault::ClockJump,
             fault => fault,
         }
     }
 
-    /// The place of a member that leads a partition with appends under way, and true; or of any member. Often waits a while
-    /// for the former.
+    /// Returns the index of the member to target, and whether it leads a partition with appends in flight. Prefers such
+    /// a leader, and often waits briefly for one.
     async fn victim(&self) -> (usize, bool) {
         let dice = &self.cluster.world.dice;
         let first = usize::try_from(dice.below(self.cluster.members.len() as u64)).expect("few nodes");
@@ -184,7 +185,7 @@ impl<'a> Injector<'a> {
         (first, self.led_with_appends(&self.cluster.members[first]).is_some())
     }
 
-    /// A partition with appends under way that `member` leads.
+    /// Returns a partition that `member` leads and that has appends in flight.
     fn led_with_appends(&self, member: &Member) -> Option<PartitionId> {
         let calls = (0..ACCOUNTS).cycle().zip(self.cluster.world.calls.lock().under_way);
         let accounts = calls.filter(|(_, calls)| *calls > 0).map(|(account, _)| account as usize);
@@ -193,18 +194,21 @@ impl<'a> Injector<'a> {
         partitions.find(|partition| leads(member, *partition))
     }
 
-    /// A call that began at `began` or later was acknowledged after more than a heartbeat.
+    /// Returns `true` if a call that started at or after `began` took more than a heartbeat to be acknowledged.
     fn has_late_ack_since(&self, began: Instant) -> bool {
         self.cluster.world.calls.lock().late_ack >= Some(began)
     }
 
     fn life(&self, place: usize) -> Arc<MemberLife> {
-        self.cluster.members[place].running().expect("all nodes run when a fault begins")
+        self.cluster.members[place].running().expect("all nodes should be running when a fault starts")
     }
 
     async fn start(&self, chosen: &[&Member]) -> anyhow::Result<()> {
         let started = try_join_all(chosen.iter().map(|member| member.start(self.cluster)));
-        timeout(STARTED_WITHIN, started).await.context("nodes with a majority do not start")?.map(drop)
+        timeout(STARTED_WITHIN, started)
+            .await
+            .context("nodes did not start despite having a quorum")?
+            .map(drop)
     }
 
     async fn mended(&self, problem: &'static str) -> anyhow::Result<()> {
@@ -216,7 +220,7 @@ impl<'a> Injector<'a> {
         Ok(())
     }
 
-    /// The numbers of the other nodes.
+    /// Returns the numbers of the other nodes.
     fn others(&self, number: u64) -> impl Iterator<Item = u64> {
         self.cluster.members.iter().map(Member::number).filter(move |other| *other != number)
     }

@@ -1,4 +1,4 @@
-//! Looks at all nodes of a cluster every few milliseconds: who leads, and where positions and cursors are.
+//! Samples the leadership, positions and cursors of every node every few milliseconds.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -23,7 +23,7 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_millis(10);
 
-/// The replicas of one node, with their positions at the last look.
+/// The most recently sampled positions of each replica, keyed by node and partition.
 type SeenReplicas = BTreeMap<(u64, PartitionId), (Partition, Positions)>;
 
 impl Cluster {
@@ -32,7 +32,7 @@ impl Cluster {
         loop {
             let mut acting: BTreeMap<Group, Vec<u64>> = BTreeMap::new();
             for life in self.members.iter().filter_map(Member::running) {
-                // A dead node believes what it likes.
+                // The state of a crashed node is meaningless.
                 if !life.power.is_off() {
                     self.look_at(&life, &mut seen, &mut acting);
                 }
@@ -78,13 +78,14 @@ impl Cluster {
         for (attachment, record) in &state.attachments {
             let id = attachment.subscription.to_string();
             let mut subscriptions = self.accounts().iter().flat_map(|account| &account.subscriptions);
-            let route = subscriptions.find(|known| known.id == id).expect("nobody else subscribes").route;
+            let route =
+                subscriptions.find(|known| known.id == id).expect("the subscription should be known").route;
             let offset = cursors::settled_below(state.frontier, attachment, record.as_ref());
             self.world.oracle.lock().settled_below(route, offset);
         }
     }
 
-    /// A replica fails only if its files were damaged, and its positions never go back.
+    /// Checks that a replica fails only if its files were damaged, and that its positions never decrease.
     fn check_replica(&self, node: u64, partition: Partition, seen: &mut SeenReplicas) {
         let (id, positions) = (partition.id(), *partition.positions().borrow());
         if let Some(damage) = partition.damage()
@@ -93,7 +94,7 @@ impl Cluster {
             self.world
                 .oracle
                 .lock()
-                .violate(format!("{id} fails at node {node}, whose files are whole: {damage}"));
+                .violate(format!("{id} failed on node {node} although its files are intact: {damage}"));
         }
         let before = seen.insert((node, id), (partition.clone(), positions));
         if let Some((_, before)) = before.filter(|(known, _)| known.is_same_replica(&partition)) {

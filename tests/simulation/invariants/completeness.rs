@@ -1,4 +1,4 @@
-//! Each stored event that a subscription matches is taken by its receiver, or is a dead letter with a true reason.
+//! Every stored event that matches a subscription is either delivered or dead-lettered for a valid reason.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::{event::EventName, ledger::Ledger, retention::Retention, setup::Route
 /// The listed dead letters of one subscription, with their reasons.
 pub(crate) type Letters<'a> = BTreeMap<EventName, &'a str>;
 
-/// Every event of `due` was taken, is among the `letters`, or was purged from them.
+/// Checks that every event in `due` was accepted, is listed in `letters`, or was purged.
 pub(crate) fn check_all(
     ledger: &Ledger,
     route: Route,
@@ -20,23 +20,23 @@ pub(crate) fn check_all(
     for name in due {
         let event = ledger.event(route, *name);
         let is_settled = event.is_taken() || event.is_purged || letters.contains_key(name);
-        ensure!(is_settled, "{} never got {name}, which is {:?}", route.path, event.fate);
+        ensure!(is_settled, "{} never received {name}, which is {:?}", route.path, event.fate);
     }
     Ok(())
 }
 
-/// No event with a dead letter was taken, as far as the node can know. The letter of a rejection follows a request, and
-/// none came since one that was taken. One of retention may follow a crash, in which the node forgot.
+/// Checks that the node did not dead-letter an event that it had successfully delivered. The exception is a `retention`
+/// dead letter after a crash, because the crash may have lost the record of the delivery.
 pub(crate) fn check_untaken(ledger: &Ledger, route: Route, letters: &Letters<'_>) -> anyhow::Result<()> {
     for (name, reason) in letters {
         let Some(heard_in) = ledger.event(route, *name).heard_in else { continue };
         let is_excused = *reason == "retention" && ledger.may_be_forgotten(heard_in);
-        ensure!(is_excused, "{} took {name}, which has a dead letter: {reason}", route.path);
+        ensure!(is_excused, "{} accepted {name}, which was also dead-lettered: {reason}", route.path);
     }
     Ok(())
 }
 
-/// The `letter` of the event `name` tells truly why the event was given up.
+/// Checks that the reason in `letter` really applies to the event `name`.
 pub(crate) fn check_reason(
     ledger: &Ledger,
     route: Route,
@@ -53,7 +53,7 @@ pub(crate) fn check_reason(
     };
     ensure!(
         is_true,
-        "{} gave {name} up for no reason: {rejections} rejections, {age_ms} ms, {letter:?}",
+        "{} dead-lettered {name} without a valid reason: {rejections} rejections, {age_ms} ms, {letter:?}",
         route.path
     );
     Ok(())
@@ -64,9 +64,9 @@ mod tests {
     use super::*;
     use crate::{ledger::Answer, setup::ROUTES};
 
-    /// No planted bug shows this: the next event of the key gives each of them away first.
+    /// No planted bug exercises this check, because the ordering check fails first on the key's next event.
     #[test]
-    fn the_last_event_of_a_key_is_missed_too() {
+    fn detects_missing_last_event_of_key() {
         let events = [0, 1].map(|number| EventName { account: 0, key: 0, number });
         let (mut ledger, route) = (Ledger::default(), ROUTES[0]);
         for (event, answer) in events.into_iter().zip([Answer::Took { heard: true }, Answer::Failed]) {
@@ -75,6 +75,6 @@ mod tests {
         }
         check_all(&ledger, route, &events, &Letters::from([(events[1], "rejected")])).unwrap();
         let missed = check_all(&ledger, route, &events, &Letters::new()).unwrap_err();
-        assert!(missed.to_string().contains("never got"));
+        assert!(missed.to_string().contains("never received"));
     }
 }

@@ -1,4 +1,4 @@
-//! A replicated cursor never goes back, and passes an event only after the receiver took it or it became a dead letter.
+//! A replicated cursor never moves backwards, and passes an event only after it was delivered or dead-lettered.
 
 use std::collections::BTreeMap;
 
@@ -9,20 +9,20 @@ use fanfare_partition::{Attachment, CursorRecord};
 use super::{completeness::Letters, offsets::Offsets};
 use crate::{event::EventName, ledger::Ledger, setup::Route};
 
-/// The cursor of one subscription, as its leaders have shown it.
+/// A subscription's cursor, as reported by its leaders.
 #[derive(Default)]
 struct Cursor {
     settled_below: u64,
-    /// Events that the receiver had not taken when the cursor passed them.
+    /// The events that the receiver had not accepted when the cursor passed them.
     untaken: Vec<EventName>,
 }
 
-/// By path of the subscription.
+/// The cursors, keyed by the subscription's URL path.
 #[derive(Default)]
 pub(crate) struct Cursors(BTreeMap<&'static str, Cursor>);
 
 impl Cursors {
-    /// A leader of `partition` shows everything of `route` below `settled_below` as settled.
+    /// Records that a leader of `partition` reports all events of `route` below `settled_below` as settled.
     pub(crate) fn advance(
         &mut self,
         route: Route,
@@ -35,7 +35,7 @@ impl Cursors {
         let before = std::mem::replace(&mut cursor.settled_below, settled_below);
         ensure!(
             before <= settled_below,
-            "the cursor of {} goes back from {before} to {settled_below}",
+            "the cursor of {} moved backwards from {before} to {settled_below}",
             route.path
         );
         let passed = offsets.events(partition, before..settled_below).filter(|name| route.matches(*name));
@@ -43,7 +43,7 @@ impl Cursors {
         Ok(())
     }
 
-    /// Each event that was passed untaken is among the `letters`, or was withdrawn from them.
+    /// Checks that every undelivered event that the cursor passed is in `letters`, or was redriven or purged.
     pub(crate) fn check_untaken(
         &self,
         ledger: &Ledger,
@@ -53,13 +53,13 @@ impl Cursors {
         for name in self.0.get(route.path).into_iter().flat_map(|cursor| &cursor.untaken) {
             let event = ledger.event(route, *name);
             let had_letter = letters.contains_key(name) || event.is_redriven || event.is_purged;
-            ensure!(had_letter, "the cursor of {} passed {name} before its outcome", route.path);
+            ensure!(had_letter, "the cursor of {} passed {name} before it was settled", route.path);
         }
         Ok(())
     }
 }
 
-/// The oldest offset that may be unsettled for a subscription.
+/// Returns the lowest offset that may still be unsettled for a subscription.
 pub(crate) fn settled_below(frontier: Offset, attachment: &Attachment, record: Option<&CursorRecord>) -> u64 {
     let Some(record) = record else { return attachment.matched_to.unwrap_or(frontier).0 };
     let unsettled = record.window.iter().copied().chain(record.parked.iter().map(|key| key.from));
@@ -72,7 +72,7 @@ mod tests {
     use crate::{ledger::Answer, setup::ROUTES};
 
     #[test]
-    fn a_delivery_after_the_cursor_has_passed_is_no_excuse() {
+    fn detects_cursor_that_passes_event_before_delivery() {
         let (route, name) = (ROUTES[0], EventName { account: 0, key: 0, number: 0 });
         let (mut cursors, mut offsets, mut ledger) =
             (Cursors::default(), Offsets::default(), Ledger::default());

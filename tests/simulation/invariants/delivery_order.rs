@@ -1,5 +1,5 @@
-//! First deliveries of a key are in the order of its events, through all crashes and fail-overs. One leader keeps that
-//! order for its repeats too, and for the redriven letters of a key.
+//! The events of a key are first delivered in order, across all crashes and failovers. A single leader also preserves
+//! that order for redeliveries and for redriven dead letters.
 
 use anyhow::ensure;
 

@@ -1,4 +1,4 @@
-//! An acknowledged event can be read at its offset, with its bytes, until retention takes it.
+//! An acknowledged event can be read unchanged at its offset until retention deletes it.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -12,15 +12,15 @@ use crate::{
 
 pub(crate) fn check_bytes(event: &SeenEvent, place: Place) -> anyhow::Result<()> {
     let name = event.name;
-    ensure!(event.hash == xxh3_64(&name.encode()), "{place:?} has other bytes than {name}");
+    ensure!(event.hash == xxh3_64(&name.encode()), "the content at {place:?} does not match {name}");
     Ok(())
 }
 
-/// `events` are those of all accounts of the partition, and lack no offset of `promised`.
+/// Checks that `events`, which holds the partition's events for all accounts, covers every offset in `promised`.
 pub(crate) fn check_whole(partition: u16, promised: Range<u64>, events: &[SeenEvent]) -> anyhow::Result<()> {
     let offsets: BTreeSet<u64> = events.iter().map(|event| event.offset).collect();
     match promised.clone().find(|offset| !offsets.contains(offset)) {
-        Some(missing) => bail!("({partition}, {missing}) is missing among {promised:?}"),
+        Some(missing) => bail!("({partition}, {missing}) is missing from {promised:?}"),
         None => Ok(()),
     }
 }
@@ -29,7 +29,7 @@ pub(crate) fn check_trim(partition: u16, log_start: u64, retention: Retention) -
     let may_be_old = retention == Retention::Short;
     ensure!(
         log_start == 0 || may_be_old,
-        "partition {partition} was trimmed to {log_start}, and nothing was old"
+        "partition {partition} was trimmed to {log_start} before any event expired"
     );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! An event that is published again within the dedup window is stored once, and answered with its first place.
+//! An event that is republished within the dedup window is stored once and acknowledged with its original position.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use anyhow::{bail, ensure};
 
 use crate::event::{EventName, Place};
 
-/// The place of each event that was acknowledged, or seen by a reader.
+/// The position of each event that was acknowledged or read.
 #[derive(Default)]
 pub(crate) struct Identities {
     places: BTreeMap<EventName, Place>,
@@ -21,7 +21,7 @@ impl Identities {
     pub(crate) fn acknowledge_as_new(&mut self, name: EventName, place: Place) -> anyhow::Result<()> {
         ensure!(
             self.acknowledged_as_new.insert(name),
-            "{name} was acknowledged as new at {place:?}, and before"
+            "{name} was acknowledged as new a second time, at {place:?}"
         );
         Ok(())
     }
@@ -33,11 +33,11 @@ impl Identities {
         }
     }
 
-    /// Another event under the id of `name` was refused for the one at `place`.
+    /// Checks that a conflict on the ID of `name` reports the position of the original event.
     pub(crate) fn check_conflict(&self, name: EventName, place: Place) -> anyhow::Result<()> {
         ensure!(
             self.places.get(&name) == Some(&place),
-            "{name} conflicts with {place:?}, where it never was"
+            "a conflict reports {name} at {place:?}, but it was never stored there"
         );
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! One node is elected in each term, one replica at a time may act, and no other one delivers.
+//! Each term has at most one leader, at most one replica holds the lease at a time, and only that replica delivers.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,13 +9,13 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::ledger::Arrival;
 
-/// The group of a partition; that of the catalog has none.
+/// A Raft group: a partition, or `None` for the catalog.
 pub(crate) type Group = Option<PartitionId>;
 
-/// A request that was sent right before another node took over arrives within this time.
+/// A request that was sent just before a failover arrives within this time.
 const TAKEN_OVER_FOR: Duration = Duration::from_millis(20);
 
-/// A replica that may act for its partition.
+/// A leader that holds a valid lease for its partition.
 pub(crate) struct ActingLeader {
     pub(crate) node: u64,
     pub(crate) since: Instant,
@@ -31,21 +31,21 @@ impl ActingLeader {
 
 #[derive(Default)]
 pub(crate) struct Leaders {
-    /// The node that was elected, by group and term.
+    /// The elected node, keyed by group and term.
     elected: BTreeMap<(Group, u64), u64>,
-    /// As of the last look.
+    /// The lease holders in the most recent sample.
     acting: BTreeMap<PartitionId, ActingLeader>,
 }
 
 impl Leaders {
-    /// `node` says that it was elected in `term`.
+    /// Records that `node` reports being elected in `term`.
     pub(crate) fn elect(&mut self, group: Group, term: u64, node: u64) -> anyhow::Result<()> {
         let first = *self.elected.entry((group, term)).or_insert(node);
         ensure!(first == node, "nodes {first} and {node} were both elected by {group:?} in term {term}");
         Ok(())
     }
 
-    /// True if a partition of events has had two leaders.
+    /// Returns `true` if an event partition has had two different leaders.
     pub(crate) fn has_changed(&self) -> bool {
         let elections = || self.elected.iter().map(|((group, _), node)| (*group, *node));
         elections().zip(elections().skip(1)).any(|((group, node), (next_group, next_node))| {
@@ -61,7 +61,7 @@ impl Leaders {
         self.acting.insert(partition, leader);
     }
 
-    /// An event of `partition` came from `node`: no other node has led the partition for a while.
+    /// Checks that `node` did not deliver an event of `partition` while another node was its established leader.
     pub(crate) fn check_sender(&self, node: u64, partition: u16, arrival: &Arrival) -> anyhow::Result<()> {
         let is_other = |leader: &&ActingLeader| {
             leader.node != node && leader.since.elapsed() > TAKEN_OVER_FOR && leader.may_act()
@@ -73,8 +73,8 @@ impl Leaders {
     }
 }
 
-/// `nodes` may act for the group at one moment.
+/// Checks that at most one node holds the group's lease at a time.
 pub(crate) fn check_acting(group: Group, nodes: &[u64]) -> anyhow::Result<()> {
-    ensure!(nodes.len() <= 1, "nodes {nodes:?} may act for {group:?} at the same time");
+    ensure!(nodes.len() <= 1, "nodes {nodes:?} hold the lease of {group:?} at the same time");
     Ok(())
 }

@@ -6,7 +6,8 @@ use anyhow::bail;
 
 use crate::event::{EventName, Place};
 
-/// Compares the event `name` with its neighbours among `places`. An event that its producer has `given_up` may come later.
+/// Checks the order of `name` relative to its neighbors in `places`. An event that its producer abandoned may be stored
+/// after later events.
 pub(crate) fn check(
     name: EventName,
     places: &BTreeMap<EventName, Place>,

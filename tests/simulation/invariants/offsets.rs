@@ -1,4 +1,4 @@
-//! An offset names one event, on every replica and for ever, and the positions of a replica never go back.
+//! An offset always identifies the same event on every replica, and a replica's positions never decrease.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -7,7 +7,7 @@ use fanfare_partition::Positions;
 
 use crate::event::{EventName, Place};
 
-/// The event at each place that was acknowledged, or seen by a reader.
+/// The event at each position that was acknowledged or read.
 #[derive(Default)]
 pub(crate) struct Offsets {
     events: BTreeMap<Place, EventName>,
@@ -16,12 +16,12 @@ pub(crate) struct Offsets {
 impl Offsets {
     pub(crate) fn put(&mut self, name: EventName, place: Place) -> anyhow::Result<()> {
         match self.events.insert(place, name) {
-            Some(other) if other != name => bail!("{place:?} is {name} and was {other}"),
+            Some(other) if other != name => bail!("{place:?} holds {name} but previously held {other}"),
             _ => Ok(()),
         }
     }
 
-    /// The offset behind the newest known event of a partition.
+    /// Returns the offset after the newest known event of a partition.
     pub(crate) fn end(&self, partition: u16) -> u64 {
         let newest = self.events.range((partition, 0)..=(partition, u64::MAX)).next_back();
         newest.map_or(0, |((_, newest), _)| newest + 1)
@@ -41,6 +41,6 @@ pub(crate) fn check_positions(before: Positions, now: Positions) -> anyhow::Resu
     let is_monotonic = now.high_watermark >= before.high_watermark
         && now.frontier >= before.frontier
         && now.log_start >= before.log_start;
-    ensure!(is_monotonic, "the replica goes back from {before:?} to {now:?}");
+    ensure!(is_monotonic, "the replica's positions moved backwards from {before:?} to {now:?}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A refusal is certain: a call that was refused has stored nothing.
+//! A rejection is definite: a rejected call has not stored its event.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,10 +8,11 @@ use fanfare_partition::AppendError;
 
 use crate::event::EventName;
 
-/// A node that has forwarded an event and got no answer sends it again within the same call, and no sooner than this.
+/// The minimum time after which a node resends a forwarded event within the same call if it gets no response.
 const RESENT_AFTER: Duration = Duration::from_millis(20);
 
-/// The calls of each event that may have stored it: those under way, acknowledged, given up, or of unknown outcome.
+/// For each event, the number of calls that may have stored it: in flight, acknowledged, abandoned or with an unknown
+/// outcome.
 #[derive(Default)]
 pub(crate) struct Refusals {
     unrefused: BTreeMap<EventName, u32>,
@@ -24,20 +25,24 @@ impl Refusals {
 
     pub(crate) fn refuse(&mut self, name: EventName, refusal: &Refusal) {
         if is_certain(refusal) {
-            *self.unrefused.get_mut(&name).expect("an answer follows its call") -= 1;
+            *self
+                .unrefused
+                .get_mut(&name)
+                .expect("the call should have been recorded before its response") -= 1;
         }
     }
 
     pub(crate) fn check_stored(&self, name: EventName) -> anyhow::Result<()> {
-        ensure!(self.calls(name) > 0, "{name} is stored, and each of its calls was refused");
+        ensure!(self.calls(name) > 0, "{name} is stored although all of its calls were rejected");
         Ok(())
     }
 
-    /// A call was answered as a duplicate after `waited`, so another call has stored the event, or the node sent it twice.
+    /// Checks a call that reported a duplicate after `waited`. Either another call stored the event, or this one took
+    /// long enough for the node to have resent it.
     pub(crate) fn check_duplicate(&self, name: EventName, waited: Duration) -> anyhow::Result<()> {
         ensure!(
             self.calls(name) > 1 || waited >= RESENT_AFTER,
-            "{name} is a duplicate, and each of its earlier calls was refused"
+            "{name} is a duplicate although all of its earlier calls were rejected"
         );
         Ok(())
     }
@@ -58,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_may_be_found_after_an_unknown_outcome_and_not_after_a_refusal() {
+    fn event_may_be_stored_after_unknown_outcome_but_not_after_rejection() {
         let (mut refusals, name) = (Refusals::default(), EventName { account: 0, key: 0, number: 0 });
         refusals.send(name);
         refusals.refuse(name, &Refusal::Overloaded);

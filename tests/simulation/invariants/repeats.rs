@@ -1,4 +1,4 @@
-//! A leader never repeats an event that it knows to be taken, and leaves its successors one window at most to repeat.
+//! A leader never repeats a confirmed delivery, and its successors repeat at most one window of its deliveries.
 
 use std::collections::BTreeMap;
 
@@ -9,37 +9,34 @@ use crate::{
     node::WINDOW_EVENTS,
 };
 
-/// Events that came again, by path of the subscription and by the tenure that had delivered them. An event whose answer was
-/// lost is not among them: it comes again without a crash, too.
+/// The number of redeliveries, keyed by the subscription's URL path and the tenure of the earlier delivery. Events
+/// whose response was lost are excluded, because they are redelivered even without a crash.
 #[derive(Default)]
 pub(crate) struct Repeats(BTreeMap<(&'static str, Tenure), usize>);
 
 impl Repeats {
-    /// The most repeats of one subscription after one crash or fail-over.
+    /// Returns the largest number of redeliveries to one subscription after a single crash or failover.
     pub(crate) fn most(&self) -> usize {
         self.0.values().copied().max().unwrap_or_default()
     }
 
     pub(crate) fn add(&mut self, arrival: &Arrival) -> anyhow::Result<()> {
         let Arrival { path, name, tenure, before, .. } = *arrival;
-        ensure!(
-            before.heard_in != Some(tenure),
-            "{path} got {name} again, which it had taken, without a crash"
-        );
+        ensure!(before.heard_in != Some(tenure), "{name} was redelivered to {path} without a crash");
         if let Some(earlier) = before.heard_in.filter(|_| !before.is_redriven) {
             let count = self.0.entry((path, earlier)).or_default();
             *count += 1;
-            ensure!(*count <= WINDOW_EVENTS, "{path} got {count} events again after a crash");
+            ensure!(*count <= WINDOW_EVENTS, "{count} events were redelivered to {path} after a crash");
         }
         Ok(())
     }
 }
 
-/// The tenure before this one ended by an orderly stop, which leaves nothing to repeat.
+/// Checks that nothing is redelivered after the previous tenure ended with a graceful shutdown.
 pub(crate) fn check_after_stop(arrival: &Arrival) -> anyhow::Result<()> {
     let Arrival { path, name, tenure, before, .. } = *arrival;
     let is_repeat = !before.is_redriven && before.heard_in.is_some_and(|of| of + 1 == tenure);
-    ensure!(!is_repeat, "{path} got {name} again, which it had taken before an orderly stop");
+    ensure!(!is_repeat, "{name} was redelivered to {path} after a graceful shutdown");
     Ok(())
 }
 
@@ -53,7 +50,7 @@ mod tests {
     };
 
     #[test]
-    fn each_leader_may_leave_a_window_to_repeat_and_no_more() {
+    fn redeliveries_are_limited_to_one_window_per_leader() {
         let (mut ledger, mut repeats, route) = (Ledger::default(), Repeats::default(), ROUTES[0]);
         let mut deliver = |tenure, count| {
             (0..).take(count).try_for_each(|number| {
@@ -64,9 +61,9 @@ mod tests {
             })
         };
         deliver(1, 2 * WINDOW_EVENTS).unwrap();
-        assert!(deliver(1, 1).is_err(), "the same leader");
+        assert!(deliver(1, 1).is_err(), "a leader must not repeat its own delivery");
         deliver(2, WINDOW_EVENTS).unwrap();
         deliver(3, WINDOW_EVENTS).unwrap();
-        assert!(deliver(4, WINDOW_EVENTS + 1).is_err(), "one more that the first leader had delivered");
+        assert!(deliver(4, WINDOW_EVENTS + 1).is_err(), "the first leader's window is exceeded");
     }
 }

@@ -7,7 +7,7 @@ use fanfare_catalog::View;
 use fanfare_node::Node;
 use fanfare_partition::{Counters, DeliveryState, Partition, Positions};
 
-/// The replicated state of one node: that of the catalog and of each partition.
+/// One node's replicated state: the catalog and all partitions.
 pub(crate) struct NodeState {
     catalog: Arc<View>,
     partitions: Vec<ReplicaState>,
@@ -17,7 +17,7 @@ pub(crate) struct NodeState {
 struct ReplicaState {
     positions: Positions,
     delivery: DeliveryState,
-    /// In the order of the attachments.
+    /// The counters of each attachment, in order.
     counters: Vec<Option<Counters>>,
 }
 
@@ -27,10 +27,11 @@ impl NodeState {
         Self { catalog: node.catalog.view(), partitions }
     }
 
-    /// Fails while a replica lags, too: the caller asks when nothing is written, and again until a deadline.
+    /// Checks that two nodes have the same state. A lagging replica also fails this check, so the caller must stop all
+    /// writes and retry until a deadline.
     pub(crate) fn check_equal(&self, other: &Self) -> anyhow::Result<()> {
         let revisions = (self.catalog.revision, other.catalog.revision);
-        ensure!(self.catalog == other.catalog, "the catalogs of the revisions {revisions:?} differ");
+        ensure!(self.catalog == other.catalog, "the catalogs differ (revisions {revisions:?})");
         let (own, other) = (&self.partitions, &other.partitions);
         ensure!(own == other, "replicas differ: {own:?} and {other:?}");
         Ok(())

@@ -1,4 +1,4 @@
-//! Faults of one node's disk: calls that fail, no room, no speed, and damaged files.
+//! Disk faults: I/O errors, full disks, slow disks and corrupted files.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use tokio::time::{Instant, timeout};
 use super::Injector;
 use crate::{damage, world::End};
 
-/// A call that is to fail is waited for so long.
+/// How long to wait for an injected I/O error to stop the node.
 const FAILURE_PATIENCE: Duration = Duration::from_secs(2);
 
-/// A write, a sync or any call fails with EIO. The node is started again if it ends for that.
+/// Fails a write, a sync or any other operation with EIO. Restarts the node if it exits as a result.
 pub(super) async fn fail_call(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let (place, _) = injector.victim().await;
     let (cluster, life) = (injector.cluster, injector.life(place));
@@ -25,16 +25,16 @@ pub(super) async fn fail_call(injector: &Injector<'_>) -> anyhow::Result<bool> {
     }
     match timeout(FAILURE_PATIENCE, life.power.off()).await {
         Ok(end) => restart(injector, place, end).await?,
-        // Or the call would fail during another fault.
+        // Restart the node to clear the pending error, which would otherwise occur during a later fault.
         Err(_) if memory.has_fault() => restart(injector, place, End::Kill).await?,
         Err(_) => {}
     }
-    injector.mended("a node does not get over a failed call").await?;
+    injector.mended("the node did not recover from an I/O error").await?;
     cluster.damage_ends();
     Ok(life.disk.failures() > before)
 }
 
-/// Little more fits on the disk for a while. The node is started again if it ends for that.
+/// Leaves the disk almost full for a while. Restarts the node if it exits as a result.
 pub(super) async fn fill(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let (place, _) = injector.victim().await;
     let (world, life) = (&injector.cluster.world, injector.life(place));
@@ -56,7 +56,7 @@ async fn restart(injector: &Injector<'_>, place: usize, end: End) -> anyhow::Res
     injector.start(&[member]).await
 }
 
-/// One slow disk holds no commit up, so mostly two are slow.
+/// Slows down one or two disks. It usually picks two, because a single slow disk does not delay commits.
 pub(super) async fn slow_down(injector: &Injector<'_>) -> bool {
     let (first, _) = injector.victim().await;
     let (cluster, began) = (injector.cluster, Instant::now());
@@ -71,7 +71,7 @@ pub(super) async fn slow_down(injector: &Injector<'_>) -> bool {
     injector.has_late_ack_since(began)
 }
 
-/// A node finds its copy of a partition damaged at a start.
+/// Corrupts a node's replica of a partition so that the node detects the damage at startup.
 pub(super) async fn damage(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let cluster = injector.cluster;
     let member = cluster.any_member();
@@ -80,7 +80,7 @@ pub(super) async fn damage(injector: &Injector<'_>) -> anyhow::Result<bool> {
     cluster.world.trace.add(format_args!("damage of {partition:?} at node {}", member.number()));
     cluster.damage_begins(member.number());
     injector.start(&[member]).await?;
-    injector.mended("a damaged replica is not replaced").await?;
+    injector.mended("a damaged replica was not replaced").await?;
     cluster.damage_ends();
     Ok(partition.is_some())
 }

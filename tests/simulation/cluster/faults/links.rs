@@ -1,4 +1,4 @@
-//! Faults of the links between nodes. The injector mends them afterwards.
+//! Faults of the network links between nodes. The injector restores the links afterwards.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(super) async fn cut_off(injector: &Injector<'_>) -> bool {
     has_bitten
 }
 
-/// The node is heard and hears nothing, or the other way round.
+/// Drops either all incoming or all outgoing messages of one node.
 pub(super) async fn cut_one_way(injector: &Injector<'_>) -> bool {
     let cluster = injector.cluster;
     let (place, has_bitten) = injector.victim().await;
@@ -28,7 +28,7 @@ pub(super) async fn cut_one_way(injector: &Injector<'_>) -> bool {
     has_bitten
 }
 
-/// A leader appends what nobody gets, until another one has written in its place.
+/// Isolates a leader until a new one has overwritten the entries that it could not replicate.
 pub(super) async fn leave_uncommitted_tail(injector: &Injector<'_>) -> bool {
     let (place, _) = injector.victim().await;
     let cluster = injector.cluster;
@@ -40,7 +40,7 @@ pub(super) async fn leave_uncommitted_tail(injector: &Injector<'_>) -> bool {
     cluster.world.trace.truncations() > before
 }
 
-/// The messages of one node take long, so that its lease is at stake.
+/// Delays one node's messages enough to put its lease at risk.
 pub(super) async fn delay(injector: &Injector<'_>) -> bool {
     let (place, _) = injector.victim().await;
     let (cluster, began) = (injector.cluster, Instant::now());
@@ -55,7 +55,7 @@ pub(super) async fn delay(injector: &Injector<'_>) -> bool {
     injector.has_late_ack_since(began)
 }
 
-/// All links lose, repeat, swap and delay messages.
+/// Makes all links drop, duplicate, reorder and delay messages.
 pub(super) async fn disturb(injector: &Injector<'_>) -> bool {
     let cluster = injector.cluster;
     let dice = &cluster.world.dice;

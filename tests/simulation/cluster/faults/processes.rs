@@ -1,4 +1,4 @@
-//! Faults of processes and machines: kills, power losses, restarts, absences, and clocks that are set wrong.
+//! Process and machine faults: kills, power losses, restarts, long outages and clock jumps.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -19,13 +19,13 @@ use crate::{
     world::End,
 };
 
-/// A power loss that is to hit a sync waits for it so long.
+/// How long a power loss that targets a sync waits for one.
 const SYNC_PATIENCE: Duration = Duration::from_secs(2);
 const DAY_MS: u64 = 86_400_000;
-/// A wall clock further off than this is not followed.
+/// A leader does not follow a wall clock that is off by more than this.
 const CLOCK_OFF_MS: u64 = 500;
 
-/// Kills one node, or several at once.
+/// Kills one or more nodes simultaneously.
 pub(super) async fn kill(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let (first, has_bitten) = injector.victim().await;
     let dice = &injector.cluster.world.dice;
@@ -34,7 +34,7 @@ pub(super) async fn kill(injector: &Injector<'_>) -> anyhow::Result<bool> {
     Ok(has_bitten)
 }
 
-/// So many machines lose their power at once, mostly right before the first one syncs events.
+/// Cuts the power of `count` machines simultaneously, usually just before the first one syncs events.
 pub(super) async fn lose_power(injector: &Injector<'_>, count: usize) -> anyhow::Result<bool> {
     let (first, _) = injector.victim().await;
     if injector.cluster.world.dice.chance(70) {
@@ -57,10 +57,10 @@ async fn lose_power_before_sync(injector: &Injector<'_>, place: usize) {
     drop(timeout(SYNC_PATIENCE, life.power.off()).await);
 }
 
-/// Ends `count` nodes from the place `first` on at once, and starts them again. Gives what each disk has lost.
+/// Stops `count` nodes simultaneously, starting at index `first`, and restarts them. Returns what each disk lost.
 async fn crash(injector: &Injector<'_>, first: usize, count: usize, end: End) -> anyhow::Result<Vec<Losses>> {
     let cluster = injector.cluster;
-    cluster.world.trace.add(format_args!("{end:?} of {count} nodes from place {first} on"));
+    cluster.world.trace.add(format_args!("{end:?} of {count} nodes starting at index {first}"));
     let chosen: Vec<&Member> = cluster.members.iter().cycle().skip(first).take(count).collect();
     let disks: Vec<_> = chosen.iter().filter_map(|member| Some(member.running()?.disk.clone())).collect();
     try_join_all(chosen.iter().map(|member| member.end(cluster, end.clone()))).await?;
@@ -69,12 +69,12 @@ async fn crash(injector: &Injector<'_>, first: usize, count: usize, end: End) ->
     Ok(disks.iter().map(|disk| disk.losses()).collect())
 }
 
-/// A leader gives a partition to another replica, as `fanfare cluster transfer-leader` has it do.
+/// Transfers a partition's leadership to another replica, as `fanfare cluster transfer-leader` does.
 pub(super) async fn transfer(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let (place, _) = injector.victim().await;
     let Some(id) = injector.led_with_appends(&injector.cluster.members[place]) else { return Ok(false) };
     let partition = injector.life(place).node.directory.local(id)?;
-    // The leader refuses itself, and a replica that lags.
+    // The leader rejects a transfer to itself or to a lagging replica.
     for successor in partition.members().voters {
         if partition.transfer_leadership(successor).await.is_ok() {
             return Ok(true);
@@ -93,9 +93,9 @@ pub(super) async fn restart_in_turn(injector: &Injector<'_>) -> anyhow::Result<b
     Ok(has_moved)
 }
 
-/// A leader reaches one follower alone, which is killed and started at once: it has forgotten the lease that it granted,
-/// and the other follower asks for its vote. Nothing is written meanwhile, or the other one would lack entries and get
-/// no vote for that alone.
+/// Cuts a leader off from one follower, then kills and immediately restarts the other. The restarted follower has lost
+/// the lease that it granted when the first follower requests its vote. Writes are paused so that the candidate's log
+/// is up to date. Otherwise the vote would be denied for that reason alone.
 pub(super) async fn crash_between(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let cluster = injector.cluster;
     let dice = &cluster.world.dice;
@@ -114,7 +114,7 @@ pub(super) async fn crash_between(injector: &Injector<'_>) -> anyhow::Result<boo
     let between = &cluster.members[between];
     between.end(cluster, End::Kill).await?;
     if dice.chance(70) {
-        // Or the leader's next heartbeat would tell the node of the leader before the other follower asks.
+        // Otherwise the leader's next heartbeat would reach the node before the vote request does.
         cluster.network.cut(cluster.members[leader].number(), between.number());
     }
     injector.start(&[between]).await?;
@@ -123,7 +123,7 @@ pub(super) async fn crash_between(injector: &Injector<'_>) -> anyhow::Result<boo
     Ok(has_bitten)
 }
 
-/// A node is down until the others have trimmed what it lacks.
+/// Keeps a node down until the others have trimmed the entries that it is missing.
 pub(super) async fn stay_away(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let cluster = injector.cluster;
     let (place, _) = injector.victim().await;
@@ -131,7 +131,7 @@ pub(super) async fn stay_away(injector: &Injector<'_>) -> anyhow::Result<bool> {
     member.end(cluster, End::PowerLoss).await?;
     *cluster.mood.lock() = Mood::Well;
     injector.pause(9_000, 14_000).await;
-    // A message takes time, or what is sent again at once would stop the clock.
+    // Add a delay. Otherwise immediate retries would keep simulated time from advancing.
     let (delay, every) = (Duration::from_millis(1), cluster.world.dice.below(4));
     for other in injector.others(member.number()) {
         let faults = LinkFaults { delay, corrupts_snapshots_every: every, ..LinkFaults::default() };
@@ -143,31 +143,36 @@ pub(super) async fn stay_away(injector: &Injector<'_>) -> anyhow::Result<bool> {
     Ok(cluster.world.trace.snapshots() > before)
 }
 
-/// A machine is lost with its disk, and an empty one takes its place, as `fanfare cluster replace` does it. Often a
-/// second node fails before the new one is filled.
+/// Destroys a machine and its disk, and replaces it with an empty one, as `fanfare cluster replace` does. Half of the
+/// time, a second node fails while the new one is catching up.
 pub(super) async fn replace(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let cluster = injector.cluster;
     let (place, _) = injector.victim().await;
     let lost = &cluster.members[place];
     lost.end(cluster, End::PowerLoss).await?;
-    let helper = cluster.members[(place + 1) % cluster.members.len()].running().context("the others run")?;
+    let helper = cluster.members[(place + 1) % cluster.members.len()]
+        .running()
+        .context("the other nodes should be running")?;
     let deadline = Instant::now() + MENDED_WITHIN;
     let expected = loop {
         let old = BrokerId(lost.number());
         let replaced = helper.node.catalog.replace_broker(old, &format!("place-{place}")).await;
-        // The answer may have been lost, and the change be made.
+        // The change may have been applied even if the response was lost.
         let view = helper.node.catalog.view();
         let expected = view.cluster.brokers.values().find(|broker| !Broker::has_joined(broker));
         if let Some(expected) = expected {
             break expected.id;
         }
-        ensure!(Instant::now() < deadline, "two nodes of three replace no node: {replaced:?}");
+        ensure!(
+            Instant::now() < deadline,
+            "the two remaining nodes could not replace the lost node: {replaced:?}"
+        );
         sleep(Duration::from_millis(100)).await;
     };
     lost.replace(expected.0);
     injector.start(&[lost]).await?;
     if cluster.world.dice.chance(50) {
-        // No majority is left meanwhile, unless the new node votes already.
+        // This loses the quorum temporarily, unless the new node is already a voter.
         injector.pause(0, 600).await;
         crash(injector, place + 2, 1, End::PowerLoss).await?;
     }
@@ -175,7 +180,7 @@ pub(super) async fn replace(injector: &Injector<'_>) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// A wall clock is set wrong, and stays so until another one is: those of two nodes are right.
+/// Skews one node's wall clock until the next clock fault. The other two clocks are always correct.
 pub(super) async fn jump_clock(injector: &Injector<'_>) -> bool {
     let cluster = injector.cluster;
     let dice = &cluster.world.dice;
@@ -184,7 +189,7 @@ pub(super) async fn jump_clock(injector: &Injector<'_>) -> bool {
     let ms = i64::try_from(dice.between(60_000, 2 * DAY_MS)).expect("a few days");
     cluster.members.iter().for_each(|member| member.set_clock(0));
     cluster.members[place].set_clock(if dice.chance(50) { ms } else { -ms });
-    // At once, or a while later, as nodes do it each minute.
+    // Nodes compare clocks once a minute, so they may detect the jump immediately or only later.
     if dice.chance(50) {
         cluster.compare_clocks();
     }
