@@ -1,4 +1,4 @@
-//! What one tenant, or somebody without a key, can do to a node; each with a harmless twin of the same rate and size.
+//! Attacks by a tenant or an unauthenticated client. Each has a harmless baseline with the same rate and size.
 
 use std::{
     future::pending,
@@ -33,20 +33,21 @@ use tonic_prost::ProstCodec;
 use crate::documents::{self, Documents};
 
 const EVENT_TYPE: &str = "test.attack.happened";
-/// The most sinks that an account may have.
+/// The maximum number of sinks per account.
 const SINKS: usize = 100;
-/// Types that a subscription is changed between.
+/// The number of event types that a subscription is switched between.
 const TYPES: usize = 17;
 const LARGE_BYTES: usize = 1 << 20;
-/// Begin of an HTTP/2 connection, by hand: a connection of the library costs the attacker more than the node.
+/// The HTTP/2 connection preface. It is sent directly because a client library connection would cost the attacker more
+/// than it costs the node.
 const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const CONNECTIONS_AT_ONCE: usize = 8;
 const BATCH_EVENTS: usize = 200;
 const BACKLOG_EVENTS: usize = 1_000_000;
-/// A tenth of what [`Attack::OverRate`] sends.
+/// The account's rate limit, which is a tenth of what [`Attack::OverRate`] sends.
 pub(crate) const EVENTS_PER_SECOND_MAX: u64 = 1000;
-/// Fields that no protobuf reader, or not every one, decodes: data that is no message, text that is not UTF-8, the
-/// fields 0, 2^29 and 2^61, and a group without an end.
+/// Fields that some or all protobuf decoders reject: a malformed nested message, invalid UTF-8, the field numbers 0,
+/// 2^29 and 2^61, and an unterminated group.
 const UNREADABLE: [&[u8]; 6] = [
     b"\x42\x04\xde\xad\xbe\xef",
     b"\x42\x03\x0a\x01\xff",
@@ -64,35 +65,35 @@ pub(crate) enum Content {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Attack {
-    /// A schema whose references multiply.
+    /// A schema whose references expand exponentially.
     References,
-    /// A schema that compares lists.
+    /// A schema that compares every array item with a large `enum`.
     Lists,
-    /// An event that is wrong in each of its items.
+    /// An event with a validation error in every array item.
     Errors,
-    /// An event whose errors each hold all of it.
+    /// An event with many validation errors, each of which could hold a copy of the whole event.
     Copies,
-    /// Connections without a key that stay until they are closed, and come again.
+    /// Unauthenticated connections that stay open until the node closes them, and then reconnect.
     Connections,
-    /// Streams that are opened and not used.
+    /// Streams that are opened and never used.
     Streams,
-    /// Ids of a megabyte.
+    /// Event IDs of 1 MiB.
     Names,
-    /// A thousand changes a second.
+    /// A thousand configuration changes per second.
     Changes,
-    /// Sinks that take connections and never answer.
+    /// Sinks that accept connections and never respond.
     HangingSinks,
-    /// Sinks whose name does not resolve.
+    /// Sinks whose host name does not resolve.
     UnknownNames,
-    /// Changes of types that are refused, because too many are still needed for the backlog.
+    /// Selector changes that are rejected because the backlog still needs too many earlier selectors.
     RefusedChanges,
-    /// Events that a sink refuses, thousands a second.
+    /// Thousands of events per second that a sink rejects.
     DeadLetters,
-    /// Events that a protobuf reader cannot decode, in the account of those who read.
+    /// Events that protobuf decoders reject, published to the bystander's own account.
     Unreadable,
-    /// Ten times the events that the account may publish.
+    /// Publishing at ten times the account's rate limit.
     OverRate,
-    /// A million events that wait for a sink that is down, and more of them.
+    /// A growing backlog of a million events for a sink that is down.
     Backlog,
 }
 
@@ -114,10 +115,10 @@ impl Attack {
         Self::OverRate,
         Self::Backlog,
     ];
-    /// The number of attacks, from the first, of an ordinary run.
+    /// The number of attacks at the start of [`Self::ALL`] that run by default.
     pub(crate) const ORDINARY: usize = 5;
 
-    /// True of what a tenant does without malice. Its twin is an account that does nothing.
+    /// Returns `true` for heavy but legitimate load, whose baseline is an idle account.
     fn is_noise(self) -> bool {
         matches!(self, Self::Changes | Self::OverRate | Self::Backlog)
     }
@@ -132,20 +133,20 @@ impl Attack {
         }
     }
 
-    /// Between two requests.
+    /// Returns the delay between requests.
     fn interval(self) -> Duration {
         Duration::from_millis(match self {
             Self::Changes => 1,
             Self::Connections | Self::Streams => 2,
             Self::References | Self::RefusedChanges | Self::Unreadable | Self::OverRate => 20,
             Self::DeadLetters => 50,
-            // Each event goes to all sinks.
+            // Each event fans out to all sinks.
             Self::HangingSinks | Self::UnknownNames => 500,
             _ => 100,
         })
     }
 
-    /// Requests that wait for an answer, or hold what they have.
+    /// Returns the maximum number of requests that are in flight or holding a resource open.
     fn in_flight_max(self) -> usize {
         match self {
             Self::Connections => 600 / CONNECTIONS_AT_ONCE,
@@ -155,22 +156,22 @@ impl Attack {
     }
 }
 
-/// The tenant who attacks, prepared.
+/// The attacking tenant and its resources.
 pub(crate) struct Attacker {
     attack: Attack,
     content: Content,
-    /// Requests take turns on them, because one connection has room for 256 at once.
+    /// Used in rotation, because one connection allows only 256 concurrent requests.
     clients: Vec<Client>,
     address: String,
     data: Value,
     schema: String,
     subscription: String,
-    /// Takes connections in the kernel, and nobody answers.
+    /// A listener whose connections the kernel accepts but that never responds.
     _hanging: TcpListener,
 }
 
 impl Attacker {
-    /// The attacker's sinks in a harmless run are at `receivers`.
+    /// Creates the attacker's resources. In a harmless run, its sinks point to `receivers`.
     pub(crate) async fn prepare(
         attack: Attack,
         content: Content,
@@ -208,7 +209,7 @@ impl Attacker {
             client.pause(&subscription).await?;
         }
         if attack == Attack::Backlog && content == Content::Hostile {
-            // Numbers that no request has.
+            // Start high enough that the IDs do not collide with those of later requests.
             for number in (BACKLOG_EVENTS..).take(BACKLOG_EVENTS / BATCH_EVENTS) {
                 publish_batch(client, number).await?;
             }
@@ -218,7 +219,7 @@ impl Attacker {
         Ok(Self { attack, content, clients, address, data, schema, subscription, _hanging: hanging })
     }
 
-    /// Sends requests at the attack's rate for as long as it is polled; counts them in `sent`.
+    /// Sends requests at the attack's rate until it is dropped, and counts them in `sent`.
     pub(crate) async fn run(self, sent: Arc<AtomicUsize>) {
         if self.attack.is_noise() && self.content == Content::Harmless {
             return;
@@ -232,7 +233,7 @@ impl Attacker {
             while requests.try_join_next().is_some() {}
             if requests.len() < attacker.attack.in_flight_max() {
                 let attacker = attacker.clone();
-                // A refusal is the best answer that an attacker can get.
+                // Ignore errors, because rejecting an attack is correct behavior.
                 requests.spawn(async move { attacker.request(number).await.ok() });
                 sent.fetch_add(1, Ordering::Relaxed);
             }
@@ -312,7 +313,7 @@ impl Attacker {
         }
     }
 
-    /// A connection without a key that the node serves.
+    /// Opens an unauthenticated connection and waits until the node responds on it.
     async fn greet(&self) -> anyhow::Result<TcpStream> {
         let mut stream = TcpStream::connect(self.address.trim_start_matches("http://")).await?;
         stream.write_all(GREETING).await?;
@@ -320,7 +321,7 @@ impl Attacker {
         Ok(stream)
     }
 
-    /// A schema of its own, a type with it, and an event; each may be refused.
+    /// Creates a new schema and an event type that uses it, then publishes an event. Any step may be rejected.
     async fn validate(&self, client: &Client, number: usize) -> anyhow::Result<()> {
         let library = client.library();
         let schema =
@@ -347,14 +348,14 @@ async fn publish(client: &Client, event_type: &str, number: usize, data: &Value)
 
 async fn publish_batch(client: &Client, number: usize) -> anyhow::Result<()> {
     let events = (number * BATCH_EVENTS..(number + 1) * BATCH_EVENTS).map(|number| {
-        // The receiver that rejects refuses key 0, and a refusal counts when others are taken.
+        // The receiver rejects key 0. Alternate keys, because rejections only count while other events succeed.
         let id = format!("{}-{number}", number % 2);
         event(EVENT_TYPE, &id, &id, &json!({}))
     });
     Ok(client.publish_batch(events.collect()).await?.into_iter().try_for_each(|stored| stored.map(drop))?)
 }
 
-/// A `PublishRequest` whose event may be any bytes.
+/// A `PublishRequest` whose event can be arbitrary bytes.
 #[derive(Clone, PartialEq, Message)]
 struct PublishBytesRequest {
     #[prost(bytes = "vec", tag = "1")]

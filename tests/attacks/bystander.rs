@@ -1,4 +1,4 @@
-//! A tenant who does the same whatever others do: publishes, receives, and makes control calls, all at a fixed rate.
+//! A well-behaved tenant that publishes, receives deliveries and sends control requests at fixed rates.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,17 +14,17 @@ use tokio::time::{Instant, interval};
 
 const EVENT_TYPE: &str = "test.bystander.happened";
 const KEYS: u32 = 8;
-/// Rates that keep step with no attack.
+/// The rates are prime so that they do not synchronize with any attack.
 const EVENTS_PER_SECOND: u32 = 47;
 const CONTROL_CALLS_PER_SECOND: u32 = 11;
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Times from when each thing was due, so that a late start counts.
+/// Latencies, measured from each operation's scheduled time so that a late start is included.
 #[derive(Default)]
 pub(crate) struct Latencies {
     pub(crate) publish: Vec<Duration>,
     pub(crate) delivery: Vec<Duration>,
-    /// A new connection, a subscription made, its dead letters listed, and it deleted.
+    /// The time to connect, create a subscription, list its dead letters and delete it.
     pub(crate) control: Vec<Duration>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct Bystander {
 }
 
 impl Bystander {
-    /// The bystander's receiver is the first.
+    /// Creates the bystander's resources. Its sink points to the first receiver.
     pub(crate) async fn prepare(address: &str, key: &str, receivers: Arc<Receivers>) -> anyhow::Result<Self> {
         let client = Client::connect(address, key).await?;
         client.create_type(EVENT_TYPE).await?;
@@ -48,10 +48,10 @@ impl Bystander {
         Ok(Self { client, address: address.to_owned(), key: key.to_owned(), sink, receivers })
     }
 
-    /// Fails if one call does.
+    /// Runs the workload for `seconds`. Fails if any request fails.
     pub(crate) async fn run(&self, seconds: u32) -> anyhow::Result<Latencies> {
         let (published, control) = tokio::try_join!(self.publish(seconds), self.control(seconds))?;
-        let accepted = eventually("delivery of all that the bystander published", DEADLINE, async || {
+        let accepted = eventually("delivery of all of the bystander's events", DEADLINE, async || {
             let accepted = self.receivers.ledger(0).accepted();
             ensure!(accepted.len() == published.len(), "{} of {}", accepted.len(), published.len());
             Ok(accepted)
@@ -73,7 +73,7 @@ impl Bystander {
         Ok(latencies)
     }
 
-    /// Each event with the time at which it was due, and how long after that it was acknowledged.
+    /// Publishes events and returns each one with its scheduled time and acknowledgement latency.
     async fn publish(&self, seconds: u32) -> anyhow::Result<Vec<(EventName, Duration, Duration)>> {
         let mut published = Vec::new();
         let mut pace = interval(Duration::from_secs(1) / EVENTS_PER_SECOND);

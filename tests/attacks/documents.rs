@@ -1,16 +1,16 @@
-//! JSON Schemas and data that cost a validator the most, each with harmless ones of about the same size.
+//! JSON Schemas and data that are expensive to validate, each with a harmless variant of about the same size.
 
 use serde_json::{Map, Value, json};
 
 use crate::attack::Content;
 
-/// A schema, and data to be validated by it.
+/// A schema and the data to validate against it.
 pub(crate) struct Documents {
     pub(crate) schema: Value,
     pub(crate) data: Value,
 }
 
-/// References that are followed 2^28 times for one value.
+/// Builds a schema whose references are followed 2^28 times for a single value.
 pub(crate) fn references(content: Content) -> Documents {
     let levels = match content {
         Content::Harmless => 4,
@@ -26,7 +26,7 @@ pub(crate) fn references(content: Content) -> Documents {
     Documents { schema: json!({ "$ref": "#/$defs/d0", "$defs": definitions }), data: json!(1) }
 }
 
-/// A list of values that each item of another list is compared with.
+/// Builds a large `enum` that every item of a large array is compared with.
 pub(crate) fn lists(content: Content) -> Documents {
     let listed: Vec<Value> = (1..=10_000).map(|number| json!({ "a": number })).collect();
     let items = match content {
@@ -37,7 +37,7 @@ pub(crate) fn lists(content: Content) -> Documents {
     Documents { schema: json!({ "items": items }), data: json!(data) }
 }
 
-/// An error for each of 130,000 items.
+/// Builds data that causes an error in each of 130,000 items.
 pub(crate) fn errors(content: Content) -> Documents {
     let expected = match content {
         Content::Harmless => "integer",
@@ -46,7 +46,7 @@ pub(crate) fn errors(content: Content) -> Documents {
     Documents { schema: json!({ "items": { "type": expected } }), data: json!(vec![1; 130_000]) }
 }
 
-/// 8,000 errors that each hold the whole of the data.
+/// Builds data that causes 8,000 errors, each of which refers to the whole value.
 pub(crate) fn copies(content: Content) -> Documents {
     let names: Vec<String> = (0..8_000).map(|number| format!("m{number}")).collect();
     let schema = match content {

@@ -1,8 +1,11 @@
-//! One tenant attacks a real node while another one works: the node stays up, within its memory, and answers the other.
+//! Checks that a node stays up, stays within its memory limit and keeps serving one tenant while another attacks it.
 //!
-//! Each attack is compared with harmless requests of the same rate and size. The comparison is printed, never judged.
-//! `FANFARE_ATTACKS=all` runs those that an ordinary run leaves out, `FANFARE_ATTACKS=Streams` one alone.
-//! `FANFARE_ATTACKS_CLUSTER=1` takes three nodes, and `FANFARE_ATTACKS_SECONDS` gives each run another length than 3 s.
+//! Each attack is compared with harmless requests of the same rate and size. The latencies are printed but not
+//! asserted.
+//!
+//! - `FANFARE_ATTACKS=all` runs every attack, and `FANFARE_ATTACKS=Streams` runs only the named one.
+//! - `FANFARE_ATTACKS_CLUSTER=1` uses three nodes.
+//! - `FANFARE_ATTACKS_SECONDS` sets the duration of each run. The default is 3.
 
 mod attack;
 mod bystander;
@@ -36,16 +39,17 @@ use crate::{
     bystander::{Bystander, Latencies},
 };
 
-/// One partition, so that nobody is spared by being elsewhere. No spare segments, whose writing would be the loudest neighbour.
+/// Both tenants share a single partition. Spare segments are disabled because writing them would dominate the
+/// latencies.
 const SETTINGS: [(&str, &str); 4] = [
     ("FANFARE_STORAGE__POOL_SEGMENTS_MAX", "0"),
     ("FANFARE_DELIVERY__ALLOW_HTTP", "true"),
     ("FANFARE_DELIVERY__ALLOW_CIDRS", "[\"127.0.0.0/8\"]"),
     ("FANFARE_PUBLISH__PARTITIONS", "1"),
 ];
-/// The usual limit of a process.
+/// The usual default limit on open files.
 const OPEN_FILES: u32 = 1024;
-/// Settings that need no more.
+/// Settings that fit within [`OPEN_FILES`].
 const FEW_FILES: [(&str, &str); 7] = [
     ("FANFARE_LISTEN__CONNECTIONS_MAX", "128"),
     ("FANFARE_SINKS__CONNECTIONS_MAX", "512"),
@@ -55,9 +59,9 @@ const FEW_FILES: [(&str, &str); 7] = [
     ("FANFARE_ACTIVITY__ATTEMPT_RETENTION_BYTES", "64MiB"),
     ("FANFARE_ACTIVITY__RETENTION_BYTES", "64MiB"),
 ];
-/// About the sum of the limits that the README lists.
+/// Roughly the sum of the default memory limits.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
-/// Connections of the attacker.
+/// The number of connections that the attacker uses.
 const CONNECTIONS: usize = 8;
 
 struct Outcome {
@@ -67,10 +71,10 @@ struct Outcome {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tenant_is_served_whatever_another_does() -> anyhow::Result<()> {
+async fn tenant_is_served_while_another_attacks() -> anyhow::Result<()> {
     let mut report = format!(
         "{:<16}{:<10}{:>28}{:>28}{:>8}\n",
-        "attack", "of others", "harmless p50, p99 ms", "hostile p50, p99 ms", "ratio"
+        "attack", "operation", "harmless p50, p99 ms", "hostile p50, p99 ms", "ratio"
     );
     for attack in chosen()? {
         let harmless =
@@ -88,7 +92,7 @@ fn chosen() -> anyhow::Result<Vec<Attack>> {
     };
     let mut attacks = Attack::ALL.to_vec();
     attacks.retain(|attack| name == "all" || format!("{attack:?}") == name);
-    ensure!(!attacks.is_empty(), "FANFARE_ATTACKS={name} is none of {:?}", Attack::ALL);
+    ensure!(!attacks.is_empty(), "unknown attack FANFARE_ATTACKS={name}: expected one of {:?}", Attack::ALL);
     Ok(attacks)
 }
 
@@ -112,7 +116,7 @@ async fn run_on(node: &mut Node, attack: Attack, content: Content) -> anyhow::Re
         Attack::Unreadable => node.key()?,
         _ => node.create_account("attacker")?,
     };
-    let address = node.address().context("running")?.to_owned();
+    let address = node.address().context("the node is not running")?.to_owned();
     if attack == Attack::OverRate {
         let limits =
             Some(AccountLimits { events_per_second_max: Some(EVENTS_PER_SECOND_MAX), ..Default::default() });
@@ -133,9 +137,9 @@ async fn run_on(node: &mut Node, attack: Attack, content: Content) -> anyhow::Re
     attacking.spawn(attacker.run(sent.clone()));
     let latencies = bystander.run(number("FANFARE_ATTACKS_SECONDS", 3)?).await?;
     let memory_bytes_max = node.memory_bytes_max()?;
-    ensure!(memory_bytes_max <= MEMORY_BYTES_MAX, "{} MiB of memory", memory_bytes_max >> 20);
+    ensure!(memory_bytes_max <= MEMORY_BYTES_MAX, "peak memory is too high: {} MiB", memory_bytes_max >> 20);
     let exit = node.stop().await?;
-    ensure!(exit == Some(0), "the node ended with {exit:?}");
+    ensure!(exit == Some(0), "the node exited with {exit:?}");
     attacking.shutdown().await;
     Ok(Outcome { latencies, requests: sent.load(Ordering::Relaxed), memory_bytes_max })
 }
@@ -169,7 +173,7 @@ fn compare(report: &mut String, attack: Attack, harmless: &Outcome, hostile: &Ou
     Ok(())
 }
 
-/// The 50th and the 99th, in milliseconds.
+/// Returns the p50 and p99 latencies in milliseconds.
 fn percentiles(latencies: &[Duration]) -> [f64; 2] {
     let mut sorted = latencies.to_vec();
     sorted.sort_unstable();

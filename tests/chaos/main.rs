@@ -1,6 +1,7 @@
-//! Eleven receivers that each fail in a way of their own, kill -9 at any moment, and the receivers' ledgers as judges.
+//! Delivers to eleven kinds of misbehaving receiver while the node is killed at random, then checks each receiver's
+//! ledger.
 //!
-//! `FANFARE_CHAOS_EVENTS`, `FANFARE_CHAOS_KILLS` and `FANFARE_CHAOS_SEED` make another run of it.
+//! Set `FANFARE_CHAOS_EVENTS`, `FANFARE_CHAOS_KILLS` and `FANFARE_CHAOS_SEED` to vary the run.
 
 mod plan;
 mod producer;
@@ -31,27 +32,27 @@ use crate::{
     verdict::{Judged, Verdict},
 };
 
-/// Time for everything after the last event, with receivers as they are.
+/// The timeout for each wait. It is long because the receivers never stop misbehaving.
 const DEADLINE: Duration = Duration::from_secs(240);
-/// Longest delay of a kill after the event that it waits for.
+/// The maximum random delay between reaching a planned event count and the kill.
 const KILL_DELAY_MS: u64 = 200;
-/// Between two looks at the numbers of a subscription.
+/// The delay between polls of subscription statistics.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// One account, whose clients follow the node through its lives.
+/// An account, with a client that is replaced after each node restart.
 struct Account {
     key: String,
     clients: watch::Sender<Client>,
     published: Arc<Published>,
-    /// One for each of [`BEHAVIOURS`].
+    /// One subscription for each entry in [`BEHAVIOURS`].
     subscriptions: Vec<String>,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_event_arrives_in_order_whatever_receivers_and_kills_do() -> anyhow::Result<()> {
+async fn events_arrive_in_order_despite_bad_receivers_and_kills() -> anyhow::Result<()> {
     let plan = Plan::from_environment()?;
     println!("{plan}");
-    run(&plan).await.with_context(|| format!("this was {plan}"))
+    run(&plan).await.with_context(|| format!("to reproduce, set {plan}"))
 }
 
 async fn run(plan: &Plan) -> anyhow::Result<()> {
@@ -84,7 +85,7 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
         while !*stopped.borrow() {
             for (account, subscription) in subscriptions(&accounts) {
                 pace.tick().await;
-                // The node may be dead at the moment.
+                // Ignore errors, because the node may be down.
                 if let Ok(stats) = account.client().stats(subscription).await {
                     assert_accounted(&stats);
                     polls += 1;
@@ -126,10 +127,13 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
         let place = || format!("{:?} of account {}", judged.behaviour, receiver / BEHAVIOURS.len());
         verdict.add(&judged, &account.published).with_context(place)?;
     }
-    verdict.report(&format!("{plan}: {polls} polls closed, {} stops were silent", silences.len()))
+    verdict.report(&format!(
+        "{plan}: {polls} polls had consistent counters, {} paused subscriptions received nothing",
+        silences.len()
+    ))
 }
 
-/// The node's own check of its accounting finds nothing.
+/// Checks that the node's own accounting check reports no gap.
 async fn check_no_gap(node: &Node) -> anyhow::Result<()> {
     let (_, metrics) = node.ask_admin("/metrics").await?;
     let gaps = Vec::from_iter(
@@ -145,7 +149,7 @@ impl Account {
     }
 }
 
-/// Every subscription with its account, in the order of the receivers.
+/// Returns every subscription with its account, in receiver order.
 fn subscriptions(accounts: &[Account]) -> impl Iterator<Item = (&Account, &str)> {
     accounts.iter().flat_map(|account| account.subscriptions.iter().map(move |id| (account, id.as_str())))
 }
@@ -189,7 +193,7 @@ async fn subscribe_to_stop(client: &Client, receivers: &Receivers) -> anyhow::Re
 }
 
 async fn connect(node: &Node, key: &str) -> anyhow::Result<Client> {
-    Client::connect(node.address().context("running")?, key).await
+    Client::connect(node.address().context("the node is not running")?, key).await
 }
 
 async fn kill_again_and_again(
@@ -210,13 +214,14 @@ async fn kill_again_and_again(
     Ok(())
 }
 
-/// Waits until so many events are acknowledged. The deadline is for the next one: a long run has minutes between two kills.
+/// Waits until a total of `events` have been acknowledged. The deadline applies to each acknowledgement, because a long
+/// run has minutes between kills.
 async fn reach(accounts: &[Account], events: usize) -> anyhow::Result<()> {
     let acknowledged = || accounts.iter().map(|account| account.published.count()).sum::<usize>();
     while let before = acknowledged()
         && before < events
     {
-        eventually("a further acknowledgement", DEADLINE, async || {
+        eventually("the next acknowledgement", DEADLINE, async || {
             ensure!(acknowledged() > before, "{before} of {events}");
             Ok(())
         })
@@ -225,17 +230,18 @@ async fn reach(accounts: &[Account], events: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Other events go on meanwhile: a refusal is final only when the receiver has taken something else since.
+/// Waits until all rejected events are dead-lettered. Publishing must continue meanwhile, because a rejection becomes
+/// final only after the receiver has accepted another event.
 async fn wait_for_refused(plan: &Plan, accounts: &[Account]) -> anyhow::Result<()> {
     let rejects =
         BEHAVIOURS.iter().position(|behaviour| *behaviour == Behaviour::Rejects).context("listed")?;
     for account in accounts {
-        eventually("dead letters of all that is refused for good", DEADLINE, async || {
+        eventually("all rejected events to be dead-lettered", DEADLINE, async || {
             let published = account.published.count();
             ensure!(published >= plan.events, "{published} of {} are published", plan.events);
             let refused = account.published.refused_by(BEHAVIOURS[rejects]) as u64;
             let stats = account.client().stats(&account.subscriptions[rejects]).await?;
-            ensure!(stats.dead_lettered == refused, "{refused} were refused: {stats:?}");
+            ensure!(stats.dead_lettered == refused, "{refused} were rejected: {stats:?}");
             Ok(())
         })
         .await?;

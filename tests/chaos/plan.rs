@@ -1,13 +1,13 @@
-//! The run: how many events and kills, from which seed, on which node.
+//! The parameters of a run: the seed, the number of events and kills, and the node's settings.
 
 use std::{fmt, time::SystemTime};
 
 use fanfare_tests::{dice::Dice, receivers::Behaviour, variables::number};
 
 pub(crate) const EVENT_TYPE: &str = "test.chaos.happened";
-/// Each account has a partition of its own.
+/// The number of accounts. Each has its own partition.
 pub(crate) const ACCOUNTS: usize = 3;
-/// Receivers of every account.
+/// The receivers that each account delivers to.
 pub(crate) const BEHAVIOURS: [Behaviour; 11] = [
     Behaviour::TakesAll,
     Behaviour::Slow,
@@ -21,12 +21,12 @@ pub(crate) const BEHAVIOURS: [Behaviour; 11] = [
     Behaviour::Throttles { per_second: 200 },
     Behaviour::Rejects,
 ];
-/// Subscriptions of the first account that are paused, resumed and deleted meanwhile.
+/// The number of extra subscriptions of the first account that are paused, resumed and deleted during the run.
 pub(crate) const STOPS: usize = 4;
-/// Repeats that one kill may cause, for each subscription and partition: the default of `delivery.window_events`.
+/// The maximum number of redeliveries per kill, subscription and partition: the default `delivery.window_events`.
 pub(crate) const WINDOW: usize = 256;
 
-/// Retries are soon, because the receivers are as bad again a second later.
+/// Retry delays are short because the receivers' failure rates do not improve with time.
 pub(crate) const SETTINGS: [(&str, &str); 7] = [
     ("FANFARE_DELIVERY__ALLOW_HTTP", "true"),
     ("FANFARE_DELIVERY__ALLOW_CIDRS", "[\"127.0.0.0/8\"]"),
@@ -39,15 +39,15 @@ pub(crate) const SETTINGS: [(&str, &str); 7] = [
 
 pub(crate) struct Plan {
     pub(crate) seed: u64,
-    /// Of each account.
+    /// The number of events per account.
     pub(crate) events: usize,
-    /// Events acknowledged to all accounts together when each kill comes, ascending.
+    /// The total number of acknowledged events at which each kill happens, in ascending order.
     pub(crate) kills: Vec<usize>,
     pub(crate) dice: Dice,
 }
 
 impl Plan {
-    /// A fresh seed, unless one is given.
+    /// Builds a plan from the environment variables. The default seed is the current time.
     pub(crate) fn from_environment() -> anyhow::Result<Self> {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
         let seed = number("FANFARE_CHAOS_SEED", now.as_secs())?;

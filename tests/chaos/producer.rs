@@ -1,4 +1,4 @@
-//! One account's producer: sends each event under its id until it is acknowledged, through every kill.
+//! A producer for one account, which retries each event with the same ID until it is acknowledged.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,20 +24,20 @@ use tokio::{
 use crate::plan::EVENT_TYPE;
 
 const KEYS: u32 = 40;
-/// Part of the keys that a request has an event of.
+/// The percentage of keys that have an event in each request.
 const KEYS_PERCENT: u64 = 25;
-/// The same after the last event that counts.
+/// Replaces [`KEYS_PERCENT`] once the planned number of events has been published.
 const TRICKLE_PERCENT: u64 = 3;
-/// Ten requests a second, about a hundred events.
+/// This results in about 100 events per second.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
-/// An acknowledgement, a restart included.
+/// The timeout for an acknowledgement, which allows for a restart.
 const ACK_DEADLINE: Duration = Duration::from_secs(60);
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
 
-/// All that one account had acknowledged.
+/// The acknowledged events of one account.
 #[derive(Default)]
 pub(crate) struct Published {
-    /// With the time of the first sending, by the clock of the receivers.
+    /// When each event was first sent, on the receivers' clock.
     events: Mutex<BTreeMap<EventName, Duration>>,
     partitions: Mutex<BTreeSet<u32>>,
 }
@@ -47,11 +47,11 @@ pub(crate) struct Producer {
     pub(crate) clients: watch::Receiver<Client>,
     pub(crate) receivers: Arc<Receivers>,
     pub(crate) dice: Dice,
-    /// Number of events after which only few follow, and none of a key that receivers refuse.
+    /// The planned number of events. After that, the producer slows to a trickle and skips the rejected key.
     pub(crate) events: usize,
 }
 
-/// The event as it is published, with data that no other one has.
+/// Builds the event to publish. Its data is unique.
 pub(crate) fn event_of(name: EventName) -> CloudEvent {
     let data = serde_json::json!({ "key": name.key, "number": name.number });
     event(EVENT_TYPE, &name.to_string(), &format!("key-{}", name.key), &data)
@@ -66,7 +66,7 @@ impl Published {
         self.events.lock().clone()
     }
 
-    /// Number of events that a receiver takes never.
+    /// Returns the number of events that a receiver with this behavior never accepts.
     pub(crate) fn refused_by(&self, behaviour: Behaviour) -> usize {
         self.events.lock().keys().filter(|event| behaviour.refuses(**event)).count()
     }
@@ -77,7 +77,7 @@ impl Published {
 }
 
 impl Producer {
-    /// Publishes until it is told to stop.
+    /// Publishes until `stopped` becomes `true`.
     pub(crate) async fn run(self, stopped: watch::Receiver<bool>) -> anyhow::Result<()> {
         let mut next = [0; KEYS as usize];
         let mut pace = interval(REQUEST_INTERVAL);
@@ -97,7 +97,7 @@ impl Producer {
         Ok(())
     }
 
-    /// Each of the events has a key of its own, so those that were refused can be sent again by themselves.
+    /// Publishes a batch and retries the events that fail. This preserves order because each event has a different key.
     async fn publish(&self, names: &[EventName]) -> anyhow::Result<()> {
         let sent = self.receivers.now();
         eventually("acknowledgement of every event", ACK_DEADLINE, async || {

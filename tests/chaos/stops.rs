@@ -1,4 +1,4 @@
-//! Subscriptions that are paused, resumed and deleted while events and kills go on.
+//! Pauses, resumes and deletes subscriptions while events are published and the node is killed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,10 +11,10 @@ use tonic::{Code, Status};
 use crate::producer::Published;
 
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Events published in each half of a stop, which the subscription would get.
+/// The number of matching events that are published during each half of a pause.
 const STOP_EVENTS: usize = 50;
 
-/// A subscription to be stopped, with its receiver's number.
+/// A subscription to pause and delete, with the index of its receiver.
 pub(crate) struct Stopped {
     pub(crate) subscription: String,
     pub(crate) receiver: usize,
@@ -27,7 +27,7 @@ pub(crate) struct Stops {
 }
 
 impl Stops {
-    /// Pauses, resumes and deletes one subscription after the other; gives the times in which nothing may come to each.
+    /// Pauses, resumes and deletes each subscription in turn. Returns the periods in which each must receive nothing.
     pub(crate) async fn run(self, stopped: Vec<Stopped>) -> anyhow::Result<Vec<Vec<Silence>>> {
         let mut silences = Vec::new();
         for Stopped { subscription, receiver } in stopped {
@@ -46,7 +46,8 @@ impl Stops {
         Ok(silences)
     }
 
-    /// False if a kill took the answer: nothing is promised then.
+    /// Deletes a subscription. Returns `false` if the deletion was not confirmed as applied, for example because a kill
+    /// lost the response. Deliveries may then continue briefly.
     async fn delete(&self, subscription: &str) -> anyhow::Result<bool> {
         eventually("a delete", DEADLINE, async || {
             let client = self.clients.borrow().clone();
@@ -58,7 +59,7 @@ impl Stops {
         .await
     }
 
-    /// Repeats a call until it is answered and in effect; a kill may take the answer.
+    /// Retries a request until the node confirms that it has been applied. A kill may lose the response.
     async fn insist(
         &self,
         what: &str,
@@ -66,14 +67,14 @@ impl Stops {
     ) -> anyhow::Result<()> {
         eventually(what, DEADLINE, async || {
             let client = self.clients.borrow().clone();
-            ensure!(!call(client).await?, "it is not in effect");
+            ensure!(!call(client).await?, "the change has not been applied yet");
             Ok(())
         })
         .await
     }
 
-    /// Begins with the acknowledgement that has just come. Requests that were on their way are read soon, but nothing
-    /// tells when; by some events later they are.
+    /// Starts a silence at the acknowledgement that was just received. There is no way to detect when in-flight
+    /// requests have arrived, so this waits for more events to be published.
     async fn silence(&self) -> anyhow::Result<Silence> {
         let acknowledged = self.receivers.now();
         self.wait_for_events().await?;
@@ -83,7 +84,7 @@ impl Stops {
 
     async fn wait_for_requests(&self, receiver: usize) -> anyhow::Result<()> {
         let before = self.receivers.requests(receiver);
-        eventually("requests of a subscription that is active", DEADLINE, async || {
+        eventually("a request from an active subscription", DEADLINE, async || {
             ensure!(self.receivers.requests(receiver) > before, "still {before}");
             Ok(())
         })

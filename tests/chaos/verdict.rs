@@ -1,4 +1,4 @@
-//! Judges each subscription by its receiver's ledger, and adds up a table of the receivers.
+//! Checks each subscription against its receiver's ledger and builds a summary table.
 
 use std::{collections::BTreeSet, fmt, fmt::Write, fs, path::Path, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::{
     producer::{Published, event_of},
 };
 
-/// One subscription at the end: by its receiver, and by the node.
+/// The final state of one subscription, according to both its receiver and the node.
 pub(crate) struct Judged {
     pub(crate) behaviour: Behaviour,
     pub(crate) ledger: Ledger,
@@ -22,17 +22,17 @@ pub(crate) struct Judged {
     pub(crate) letters: Vec<CloudEvent>,
 }
 
-/// One kind of receiver, of all accounts.
+/// The totals for one kind of receiver, across all accounts.
 #[derive(Default)]
 struct Row {
     matched: u64,
     accepted: usize,
     dead: usize,
     repeats: usize,
-    /// After one kill, to one subscription, without a lie of the receiver.
+    /// The most confirmed deliveries that were repeated to one subscription after one kill.
     repeats_max: usize,
     requests: u64,
-    /// From the first sending to the first acceptance.
+    /// The time from first publish to first acceptance of each event.
     latencies: Vec<Duration>,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Verdict {
 }
 
 impl Judged {
-    /// Fails by the first promise that is broken.
+    /// Runs all checks and returns the first violation, or the subscription's totals.
     fn check(&self, published: &Published) -> anyhow::Result<Row> {
         let Self { behaviour, ledger, stats, letters } = self;
         let times = published.events();
@@ -53,8 +53,13 @@ impl Judged {
         ledger.check_letters(&dead)?;
         let repeats_max = ledger.check_repeats(WINDOW * published.partitions())?;
         let refused = published.refused_by(*behaviour);
-        ensure!(dead.len() == refused, "{} dead letters of {refused} refused events", dead.len());
-        ensure!(letters.len() == dead.len(), "{} dead letters of {} events", letters.len(), dead.len());
+        ensure!(dead.len() == refused, "{} dead letters for {refused} rejected events", dead.len());
+        ensure!(
+            letters.len() == dead.len(),
+            "{} dead letters for {} distinct events",
+            letters.len(),
+            dead.len()
+        );
         let accepted = ledger.accepted();
         let expected = [events.len(), accepted.len(), dead.len(), 0, 0, 0];
         let counted = [
@@ -65,7 +70,10 @@ impl Judged {
             stats.cancelled,
             stats.pending,
         ];
-        ensure!(expected.map(|count| count as u64) == counted, "{expected:?} by the ledger: {stats:?}");
+        ensure!(
+            expected.map(|count| count as u64) == counted,
+            "the ledger has {expected:?}, but the node reports {stats:?}"
+        );
         Ok(Row {
             matched: stats.matched,
             accepted: accepted.len(),
@@ -78,7 +86,7 @@ impl Judged {
     }
 }
 
-/// Fails unless the dead letter holds the event as it was published.
+/// Returns the name of a dead-lettered event, after checking that it is unmodified.
 fn name_of_whole(letter: &CloudEvent) -> anyhow::Result<EventName> {
     let name = letter.id.parse()?;
     ensure!(*letter == event_of(name), "the dead letter of {name} holds {letter:?}");
@@ -95,7 +103,7 @@ impl Verdict {
         Ok(())
     }
 
-    /// Prints the table and leaves it as `chaos.txt` in the build's folder, for runs whose output is captured.
+    /// Prints the table and saves it as `chaos.txt` in Cargo's temporary directory, in case the output is captured.
     pub(crate) fn report(&self, title: &str) -> anyhow::Result<()> {
         let mut text = format!("{title}\n");
         writeln!(text, "{self}")?;

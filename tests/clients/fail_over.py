@@ -1,4 +1,4 @@
-"""The product on three nodes, whose leaders are killed between the steps."""
+"""Tests features on a three-node cluster whose leaders are killed between steps."""
 
 import json
 import unittest
@@ -10,7 +10,7 @@ from harness import DEADLINE_SECONDS, Cluster, Receiver, eventually
 
 
 class TwilioLibrary(twilio_events.TwilioLibrary):
-    """Every operation through a follower, with new leaders for each test."""
+    """Runs every operation through a follower, with a failover before each test."""
 
     broker = Cluster
 
@@ -48,11 +48,13 @@ class Features(unittest.TestCase):
         urllib.request.urlopen(urllib.request.Request(f"{self.node.url}/events", body, headers)).close()
 
     def received(self, receiver, subscription, delivered):
-        """The ids that have arrived since the last call, without repeats, when so many are delivered in all."""
+        """Waits until `delivered` events are delivered in total, and returns the distinct IDs received since the
+        last call.
+        """
         eventually(lambda: self.fanfare("subscription", "stats", subscription)["delivered"] == delivered)
         return list({json.loads(receiver.next().body)["id"]: None for _ in range(receiver.requests.qsize())})
 
-    def test_a_repoint_keeps_its_border_and_a_seek_begins_anew(self):
+    def test_sink_change_and_seek_survive_failover(self):
         (old, old_sink), (new, new_sink) = self.webhook(), self.webhook("--profile", "twilio")
         subscription = self.subscribe(old_sink)
         self.fanfare("subscription", "pause", subscription)
@@ -67,7 +69,7 @@ class Features(unittest.TestCase):
         self.node.fail_over()
         self.assertEqual([self.received(sink, subscription, 6) for sink in (old, new)], [[], ["a", "b", "c"]])
 
-    def test_a_batch_that_is_unanswered_when_its_leader_dies_comes_again(self):
+    def test_in_flight_batch_is_resent_after_failover(self):
         receiver, sink = self.webhook("--batch")
         subscription = self.subscribe(sink)
         self.fanfare("sink", "rotate-secret", sink)
@@ -79,9 +81,9 @@ class Features(unittest.TestCase):
         eventually(lambda: self.fanfare("subscription", "stats", subscription)["delivered"] == 3)
         requests = list(receiver.requests.queue)
         self.assertEqual(list({event["id"]: None for request in requests for event in json.loads(request.body)}), list("abc"))
-        self.assertEqual(len(requests[-1].headers["webhook-signature"].split()), 2, "the old secret and the new one")
+        self.assertEqual(len(requests[-1].headers["webhook-signature"].split()), 2, "expected signatures with both the old and the new secret")
 
-    def test_a_family_grows_and_shrinks(self):
+    def test_subaccount_changes_survive_failover(self):
         receiver, sink = self.webhook()
         subscription = self.subscribe(sink, "--subaccounts")
         first, key = self.tenant("first", "--parent", self.account)
@@ -92,7 +94,7 @@ class Features(unittest.TestCase):
         self.assertCountEqual(self.received(receiver, subscription, 2), ["a", "b"])
         self.assertRaisesRegex(urllib.error.HTTPError, "401", self.publish, "c", key=key)
 
-    def test_segment_and_an_open_stream_go_on(self):
+    def test_segment_sink_and_open_stream_survive_failover(self):
         receiver = self.enterContext(Receiver())
         sink = self.fanfare("sink", "create", "segment", "--write-key", "key", "--user-id-pointer", "/user", "--endpoint", receiver.url)
         self.subscribe(sink["id"])
@@ -103,7 +105,7 @@ class Features(unittest.TestCase):
             self.assertEqual(next(json.loads(line[5:])["id"] for line in stream if line.startswith(b"data:")), "a")
         self.assertEqual(json.loads(receiver.next().body)["batch"][0]["userId"], "ann")
 
-    def test_limits_and_promises_of_schemas_hold_under_the_next_leader(self):
+    def test_limits_and_schema_rules_survive_failover(self):
         self.node.fanfare("account", "limits", self.account, "--max-events-per-second", "1")
         file = self.node.folder / "schema.json"
         file.write_text('{"type": "object"}')

@@ -1,6 +1,6 @@
-"""Server-side request forgery: no way to write a private address makes any kind of sink connect to it.
+"""Tests that no spelling of a private address makes any kind of sink connect to it (server-side request forgery).
 
-Runs in namespaces of its own without an uplink, in which every address leads to a canary.
+Runs in network and mount namespaces without an uplink, where every address is routed to a canary server.
 """
 
 import ipaddress
@@ -40,7 +40,7 @@ def hosts():
 
 
 class Canary(socketserver.BaseRequestHandler):
-    """Notes the address that was dialled, and redirects to a private one."""
+    """Records the address that was dialed, and responds with a redirect to a private address."""
 
     def handle(self):
         self.server.dialled.append(self.request.getsockname()[0].removeprefix("::ffff:"))
@@ -57,7 +57,7 @@ class Forgery(unittest.TestCase):
     def setUp(self):
         has_own_mounts = os.readlink("/proc/self/ns/mnt") != os.readlink(f"/proc/{os.getppid()}/ns/mnt")
         is_offline = not subprocess.check_output(["ip", "link", "show", "up"])
-        assert has_own_mounts and is_offline, "this dials any address: start it by `unshare --net --mount`"
+        assert has_own_mounts and is_offline, "this test connects to arbitrary addresses: run it under `unshare --net --mount`"
         self.names = pathlib.Path(self.enterContext(tempfile.NamedTemporaryFile()).name)
         private = "".join(f"{address} n{int(address)}.test\n" for address in ADDRESSES)
         self.names.write_text(f"127.0.0.1 localhost mixed.test\n{PUBLIC} public.test mixed.test\n{private}")
@@ -71,7 +71,7 @@ class Forgery(unittest.TestCase):
         proxies = dict.fromkeys(["HTTP_PROXY", "http_proxy", "ALL_PROXY"], f"http://10.0.0.2:{PORT}")
         self.node = self.enterContext(Node({"FANFARE_SINKS__KINESIS__ALLOW_NODE_CREDENTIALS": "true", **aws, **proxies}))
 
-    def test_only_the_public_address_is_dialled(self):
+    def test_sinks_connect_only_to_public_addresses(self):
         self.node.fanfare("account", "limits", "--max-sinks", "10000")
         public = [self.node.fanfare("sink", "create", *kind, f"http://public.test:{PORT}")["id"] for kind in KINDS]
         for sink in public:
@@ -83,7 +83,7 @@ class Forgery(unittest.TestCase):
                 if made.returncode == 0:
                     self.node.run("sink", "test", json.loads(made.stdout)["id"])
                 self.assertEqual(self.canaries.dialled[len(KINDS) :], [], f"{kind[0]} to {host}")
-        # The name of a sink that was checked and used turns private.
+        # Simulate DNS rebinding: a name that has already passed the check now resolves to a private address.
         self.names.write_text("169.254.169.254 public.test\n")
         for sink in public:
             self.assertIn("address_forbidden", self.node.run("sink", "test", sink).stderr)

@@ -1,4 +1,4 @@
-"""A node of the program that FANFARE_BINARY names, and a receiver, both on loopback."""
+"""Runs nodes of the binary in FANFARE_BINARY, and a webhook receiver, on loopback."""
 
 import base64
 import collections
@@ -44,7 +44,7 @@ class Receiver(http.server.ThreadingHTTPServer):
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
         self.url, self.requests = f"http://127.0.0.1:{self.server_port}", queue.Queue()
-        # Requests are held while this is cleared.
+        # Responses are delayed until this event is set.
         self.answers = threading.Event()
         self.answers.set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
@@ -58,7 +58,7 @@ class Receiver(http.server.ThreadingHTTPServer):
 
 
 class Node(contextlib.AbstractContextManager):
-    """Serves from its creation on; `account` and `key` are those of its operator."""
+    """A node that starts when it is created. `account` and `key` belong to its operator."""
 
     def __init__(self, settings=LOOPBACK):
         self.temporary = tempfile.TemporaryDirectory()
@@ -101,20 +101,20 @@ class Node(contextlib.AbstractContextManager):
         return subprocess.run([PROGRAM, *arguments, "-o", "json"], env=environment, capture_output=True, text=True)
 
     def fanfare(self, *arguments, key=None):
-        """The first record that a command prints; none if it prints nothing."""
+        """Runs a command and returns the first record that it prints, or None."""
         ended = self.run(*arguments, key=key)
         assert ended.returncode == 0, ended.stderr
         return json.loads(ended.stdout.partition("\n")[0] or "null")
 
     def twilio(self, user=None, password=None):
-        """Twilio's library, of which nothing is changed but the base URL."""
+        """Returns a client from Twilio's library, unmodified except for the base URL."""
         client = Client(user or self.account, password or self.key)
         client.events.base_url = self.url
         return client.events.v1
 
 
 class Cluster(Node):
-    """Three nodes. Clients speak to the first, which is drained: the leader of everything is elsewhere."""
+    """A three-node cluster. Clients connect to the first node, which is drained and so never leads."""
 
     def found(self):
         self.peers, self.others = sorted(f"127.0.0.1:{free_port()}" for _ in range(3)), {}
@@ -138,7 +138,7 @@ class Cluster(Node):
             self.others[number] = subprocess.Popen([PROGRAM, "serve"], env=environment, stdout=log, stderr=log)
 
     def fail_over(self):
-        """Kills the nodes that may lead, one after the other, and starts each again when its successor leads."""
+        """Kills each node that can lead, in turn, and restarts it once the other has taken over."""
         for number, process in list(self.others.items()):
             process.kill()
             process.wait()
@@ -160,7 +160,7 @@ class Cluster(Node):
 def eventually(condition):
     deadline = time.monotonic() + DEADLINE_SECONDS
     while not condition():
-        assert time.monotonic() < deadline, "it did not happen in time"
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
         time.sleep(0.05)
 
 

@@ -1,4 +1,4 @@
-"""No secret stands in a file, a log line or an answer, in whatever encoding."""
+"""Tests that no secret appears in a file, log line or response, in any common encoding."""
 
 import base64
 import json
@@ -13,7 +13,7 @@ from harness import LOOPBACK, Node, Receiver, eventually
 def encodings(secret):
     raw = secret.encode()
     yield from [raw, raw.hex().encode(), urllib.parse.quote(secret, safe="").encode(), json.dumps(secret)[1:-1].encode()]
-    # The first and the last group depend on the neighbours.
+    # Skip the first and last Base64 groups, which depend on the surrounding bytes.
     yield from (base64.b64encode(b"." * shift + raw)[4:-4] for shift in range(3))
 
 
@@ -24,7 +24,7 @@ class Leaks(unittest.TestCase):
         return {"FANFARE_NODE__ENCRYPTION_KEYS_FILE": file.name}
 
     def leaks(self, settings, *restarts):
-        """The names of the secrets that are found, each with its place."""
+        """Returns a (secret name, location) pair for each leak found."""
         names = ["password", "parameter", "header", "token", "write key", "external id"]
         secrets = {name: f"{os.urandom(12).hex()}+{os.urandom(4).hex()}" for name in names}
         with Receiver() as receiver, Node({**LOOPBACK, "FANFARE_TELEMETRY__LOG": "trace", **settings}) as node:
@@ -58,18 +58,18 @@ class Leaks(unittest.TestCase):
         forms = [(name, form) for name, secret in secrets.items() for form in encodings(secret)]
         return {(name, place) for name, form in forms for place, text in places.items() if form in text}
 
-    def test_an_encrypted_node_shows_no_secret_anywhere(self):
+    def test_encrypted_node_leaks_no_secrets(self):
         self.assertEqual(self.leaks(self.encrypted(os.urandom(32))), set())
 
-    def test_a_directory_in_clear_is_encrypted_at_the_first_start_with_a_key(self):
+    def test_existing_data_is_encrypted_at_first_startup_with_key(self):
         self.assertEqual(self.leaks({}, self.encrypted(os.urandom(32))), set())
 
-    def test_an_earlier_key_is_not_needed_after_one_start_with_the_next(self):
+    def test_old_key_is_not_needed_after_rotation(self):
         old, new = os.urandom(32), os.urandom(32)
         both = {"FANFARE_NODE__ENCRYPTION_KEYS_FILE": "", "FANFARE_ENCRYPTION_KEYS": b",".join(map(base64.b64encode, [new, old]))}
         self.assertEqual(self.leaks(self.encrypted(old), both, self.encrypted(new)), set())
 
-    def test_without_a_key_each_secret_is_found_and_in_the_catalog_alone(self):
+    def test_unencrypted_secrets_appear_only_in_catalog(self):
         found = self.leaks({})
         self.assertEqual(len({name for name, _ in found}), 9)
         self.assertEqual({place for _, place in found if "catalog" not in place}, set())

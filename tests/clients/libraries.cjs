@@ -1,4 +1,5 @@
-// Twilio's and CloudEvents' libraries for Node.js against a node that has Twilio's types. `libraries.py` starts it.
+// Tests the Twilio and CloudEvents libraries for Node.js against a node with Twilio's event types loaded.
+// `libraries.py` runs this file.
 const assert = require("node:assert/strict");
 const { once } = require("node:events");
 const http = require("node:http");
@@ -78,7 +79,7 @@ test("subscriptions, and CloudEvents in both modes", async () => {
     const event = new CloudEvent({ type: SENT, source: "/messages", data });
     const [{ headers, body }, taken] = [mode(event), once(receiver, "taken")];
     assert.equal((await fetch(`${NODE_URL}/events`, { method: "POST", headers: { ...headers, authorization }, body })).status, 200);
-    // The timer also keeps the process alive, which the receiver does not.
+    // The timer also keeps the process alive, because the receiver is unreferenced.
     const deadline = setTimeout(() => receiver.emit("error", new Error("no event arrived")), 60_000);
     const arrived = new CloudEvent(JSON.parse((await taken)[1]));
     clearTimeout(deadline);
@@ -88,7 +89,7 @@ test("subscriptions, and CloudEvents in both modes", async () => {
   await refused(404, 91102, one.fetch());
 });
 
-test("the calls of n8n's trigger", async () => {
+test("requests sent by the n8n trigger node", async () => {
   const call = async (method, path, form) => {
     const body = form && new URLSearchParams(form);
     const response = await fetch(`${NODE_URL}/v1/${path}`, { method, headers: { authorization }, body });
@@ -100,7 +101,7 @@ test("the calls of n8n's trigger", async () => {
   const { sid } = await call("POST", "Sinks", { Description: "n8n", SinkConfiguration, SinkType: "webhook" });
   const made = await call("POST", "Subscriptions", { Description: "n8n", Types: `{ "type": "${SENT}" }`, SinkSid: sid });
   assert.equal((await call("GET", "Sinks")).sinks.find((one) => one.sink_configuration.destination === destination).sid, sid);
-  // n8n deletes the sink first, which Twilio refuses too.
+  // n8n tries to delete the sink first. Twilio also rejects that.
   assert.equal((await call("DELETE", `Sinks/${sid}`)).code, 91007);
   assert.equal(await call("DELETE", `Subscriptions/${made.sid}`), null);
 });

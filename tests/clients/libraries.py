@@ -1,4 +1,4 @@
-"""Libraries of CloudEvents and Segment, those for Node.js, and a fuzzer of the OpenAPI document."""
+"""Tests with the CloudEvents, Segment and Node.js client libraries, and fuzzes the Twilio OpenAPI document."""
 
 import datetime
 import json
@@ -39,7 +39,7 @@ class Libraries(unittest.TestCase):
             arrived = from_http(dict(request.headers), request.body)
             self.assertEqual((arrived["id"], arrived["tag"], arrived.data), (event["id"], "a", DATA))
 
-    def test_a_track_call_is_that_of_segments_library(self):
+    def test_track_call_matches_segment_library(self):
         self.subscribe("segment", "--write-key", "key", "--user-id-pointer", "/customer", "--endpoint", self.receiver.url)
         self.node.fanfare("publish", "paid", json.dumps(DATA))
         ours = self.receiver.next()
@@ -62,12 +62,12 @@ class Libraries(unittest.TestCase):
         environment = {**os.environ, "NODE_URL": self.node.url, "ACCOUNT": account, "TOKEN": token}
         subprocess.run(["node", pathlib.Path(__file__).with_suffix(".cjs")], env=environment, check=True, timeout=300)
 
-    def test_answers_keep_to_the_openapi_document(self):
+    def test_twilio_responses_conform_to_the_openapi_document(self):
         self.node.fanfare("type", "load-twilio")
         sink, subscription = self.subscribe("webhook", "--url", self.receiver.url)
         schema = self.node.fanfare("schema", "list")["id"]
         known = {"Type": "paid", "Id": schema, "Version": "1", "Account": self.node.account}
-        # Made-up ids would all meet 404. Deletes keep them, or the other operations would find nothing.
+        # Random IDs would only ever get 404, so point everything except deletions at real objects.
         with open(self.node.folder / "schemathesis.toml", "w") as settings:
             for operations, sid in [("Sink", sink), ("Subscri", subscription), ("(Schema|EventType)", "")]:
                 parameters = ", ".join(f'"path.{name}" = "{value}"' for name, value in (known | {"Sid": sid}).items())

@@ -1,4 +1,4 @@
-"""Twilio's own Python library against a node: nothing is changed but the base URL."""
+"""Tests a node with Twilio's Python library, unmodified except for the base URL."""
 
 import datetime
 import json
@@ -15,7 +15,7 @@ SCHEMA = {"type": "object", "properties": {"total": {"type": "number"}}}
 
 
 class TwilioLibrary(unittest.TestCase):
-    """Each operation once, and what the library makes of errors and pages."""
+    """Covers each operation once, plus error handling and pagination."""
 
     broker = Node
 
@@ -57,7 +57,7 @@ class TwilioLibrary(unittest.TestCase):
         self.refused(404, 91001, sinks(sink.sid).fetch)
         self.refused(400, 91000, lambda: sinks.create(description="x", sink_configuration={}, sink_type="webhook"))
 
-    def test_a_sink_is_tried_out(self):
+    def test_sink_test_and_validation(self):
         made = []
         with Receiver() as receiver:
             for path in ["take", "refuse"]:
@@ -89,7 +89,7 @@ class TwilioLibrary(unittest.TestCase):
                 request = receiver.next()
                 self.assertTrue(is_valid(made["secret"], request))
             self.assertFalse(is_valid(made["secret"], request, added=" "))
-            # Until the old token ends, receivers have time to learn the new one.
+            # The old token keeps signing until it is revoked, which gives receivers time to switch.
             rotated = self.fanfare("key", "rotate", made["apiKey"]["id"])
             sinks(sid).sink_test.create()
             self.assertTrue(is_valid(made["secret"], receiver.next()))
@@ -99,7 +99,7 @@ class TwilioLibrary(unittest.TestCase):
             self.assertFalse(is_valid(made["secret"], request))
             self.assertTrue(is_valid(rotated["secret"], request))
 
-    def test_an_error_arrives_as_an_event_of_its_schema(self):
+    def test_delivery_error_is_published_as_error_log_event(self):
         sent, logged = "com.twilio.messaging.message.sent", "com.twilio.error-logs.error.logged"
         self.fanfare("type", "load-twilio")
         account = self.fanfare("account", "create", "failing")["id"]
@@ -113,14 +113,14 @@ class TwilioLibrary(unittest.TestCase):
             data = json.loads(alarmed.next().body)["data"]
             self.assertEqual((data["error_code"], data["account_sid"], data["service_sid"]), ("91306", account, sink.sid))
 
-    def test_a_subaccount_has_a_hundred_sinks_of_its_own(self):
+    def test_subaccount_has_its_own_sink_limit(self):
         account = self.fanfare("account", "create", "child", "--parent", self.node.account)["id"]
         sinks = self.node.twilio(account, self.fanfare("key", "create", "--role", "admin", "--account", account)["secret"]).sinks
         made = [sinks.create("One of many", HOOK, "webhook") for _ in range(100)]
         self.refused(400, 91003, lambda: sinks.create("Too many", HOOK, "webhook"))
         self.refused(404, 91001, self.events.sinks(made[0].sid).fetch)
 
-    def test_pages_are_followed(self):
+    def test_pagination(self):
         made = {self.events.sinks.create("One of many", HOOK, "webhook").sid for _ in range(7)}
         listed = [sink.sid for sink in self.events.sinks.stream(page_size=3)]
         self.assertEqual(len(listed), len(set(listed)))
@@ -144,7 +144,7 @@ class TwilioLibrary(unittest.TestCase):
         self.assertTrue(self.events.sinks(sink.sid).delete())
         self.refused(404, 91102, one.fetch)
 
-    def test_a_key_is_a_user_too(self):
+    def test_key_id_works_as_username(self):
         identifier, secret = self.node.key.split("_")[-2:]
         self.assertEqual(self.node.twilio(f"SK{identifier}", secret).sinks.list(limit=1), self.events.sinks.list(limit=1))
         stranger = self.node.twilio(f"SK{identifier}", "0" * 64)

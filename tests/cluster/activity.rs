@@ -1,11 +1,11 @@
-//! The logs of an account while leaders are killed.
+//! Tests an account's activity logs while leaders are killed.
 
 use fanfare_proto::v1::{ListAttemptsRequest, ListAuditRecordsRequest, ListErrorsRequest};
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_is_audited_once_although_its_leader_dies_right_after_it() -> anyhow::Result<()> {
+async fn change_is_audited_once_despite_immediate_failover() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&SETTINGS).await?;
     let key = cluster.key()?;
     for name in ["first", "second", "third"] {
@@ -32,8 +32,7 @@ async fn a_change_is_audited_once_although_its_leader_dies_right_after_it() -> a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failures_and_the_warning_before_expiry_are_read_through_any_node_while_one_is_dead()
--> anyhow::Result<()> {
+async fn attempts_and_expiry_warning_are_readable_with_one_node_down() -> anyhow::Result<()> {
     let receiver = fanfare_testkit::Receiver::answering(503).await;
     let mut cluster =
         Cluster::start(&[&SETTINGS[..], &[("FANFARE_STORAGE__RETENTION", "8s")]].concat()).await?;
@@ -50,7 +49,7 @@ async fn failures_and_the_warning_before_expiry_are_read_through_any_node_while_
                 logs.list_attempts(request).await?.into_inner().attempts.pop().context("an attempt")?;
             ensure!(
                 attempt.http_status == 503 && attempt.answer.is_empty(),
-                "of a private address: {attempt:?}"
+                "expected status 503 and no response body from a private address: {attempt:?}"
             );
             let errors = logs.list_errors(ListErrorsRequest::default()).await?.into_inner().errors;
             ensure!(errors.iter().any(|error| error.code == 91301 && error.warning), "{errors:?}");

@@ -1,4 +1,4 @@
-//! Three real processes that are one cluster: any of them takes any call, and any of them may be killed.
+//! Tests a cluster of three real processes, in which any node accepts any request and any node may be killed.
 
 mod activity;
 mod poison;
@@ -31,14 +31,14 @@ const SETTINGS: [(&str, &str); 6] = [
     ("FANFARE_STORAGE__RETENTION_BYTES", "256MiB"),
 ];
 const PRODUCERS: usize = 8;
-/// Each node twice; FANFARE_CLUSTER_KILLS asks for more.
+/// Enough to kill each node twice. Set `FANFARE_CLUSTER_KILLS` for more.
 const KILLS: usize = 6;
 const ACKS_BETWEEN_KILLS: usize = 400;
-/// The delivery window, which bounds what one fail-over may repeat.
+/// The delivery window, which limits the redeliveries after one failover.
 const WINDOW: usize = 256;
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// A client of each node that runs.
+/// Connects to each running node.
 async fn clients(cluster: &Cluster, key: &str) -> anyhow::Result<Vec<Client>> {
     let mut clients = Vec::new();
     for address in cluster.nodes.iter().filter_map(|node| node.address()) {
@@ -47,7 +47,7 @@ async fn clients(cluster: &Cluster, key: &str) -> anyhow::Result<Vec<Client>> {
     Ok(clients)
 }
 
-/// Kills a node; the others take events without it.
+/// Kills a node and waits until the others have acknowledged more events.
 async fn kill(cluster: &mut Cluster, node: usize, key: &str, producers: &Producers) -> anyhow::Result<()> {
     cluster.nodes[node].kill()?;
     producers.use_clients(clients(cluster, key).await?);
@@ -55,7 +55,7 @@ async fn kill(cluster: &mut Cluster, node: usize, key: &str, producers: &Produce
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_takes_every_call_and_sees_what_was_made_through_another() -> anyhow::Result<()> {
+async fn every_node_accepts_requests_and_sees_changes_from_other_nodes() -> anyhow::Result<()> {
     let receiver = Receiver::start().await;
     let cluster = Cluster::start(&SETTINGS).await?;
     let key = cluster.key()?;
@@ -64,9 +64,12 @@ async fn every_node_takes_every_call_and_sees_what_was_made_through_another() ->
         let event_type = format!("{EVENT_TYPE}.{maker}");
         let subscription = client.subscribe(&event_type, &receiver.url()).await?;
         for other in &clients {
-            ensure!(other.stats(&subscription).await?.matched == 0, "node {maker} made it");
-            ensure!(!other.pause(&subscription).await?, "every partition has the pause");
-            ensure!(!other.resume(&subscription).await?, "every partition has the end of the pause");
+            ensure!(
+                other.stats(&subscription).await?.matched == 0,
+                "the subscription created on node {maker} should be empty"
+            );
+            ensure!(!other.pause(&subscription).await?, "every partition should have applied the pause");
+            ensure!(!other.resume(&subscription).await?, "every partition should have applied the resume");
         }
         let next = &clients[(maker + 1) % clients.len()];
         next.delete_subscription(&subscription).await?;
@@ -75,7 +78,7 @@ async fn every_node_takes_every_call_and_sees_what_was_made_through_another() ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_acknowledged_is_lost_or_skipped_when_nodes_are_killed() -> anyhow::Result<()> {
+async fn killing_nodes_loses_no_acknowledged_events() -> anyhow::Result<()> {
     let receiver = Receiver::start().await;
     let mut cluster = Cluster::start(&SETTINGS).await?;
     let key = cluster.key()?;
@@ -103,13 +106,13 @@ async fn nothing_acknowledged_is_lost_or_skipped_when_nodes_are_killed() -> anyh
         check_stored(client, &acknowledged).await.with_context(|| format!("read through node {node}"))?;
         check_settled(client, &subscription, DEADLINE)
             .await
-            .with_context(|| format!("told by node {node}"))?;
+            .with_context(|| format!("stats from node {node}"))?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_lost_its_data_is_replaced_and_then_stands_in_for_another() -> anyhow::Result<()> {
+async fn replacement_node_catches_up_and_joins_quorum() -> anyhow::Result<()> {
     let receiver = Receiver::start().await;
     let mut cluster = Cluster::start(&SETTINGS).await?;
     let key = cluster.key()?;
@@ -120,12 +123,12 @@ async fn a_node_that_lost_its_data_is_replaced_and_then_stands_in_for_another() 
     let status = first[0].cluster().await?;
     let lost = status.nodes.iter().find(|node| node.address == cluster.addresses[1]).context("node 2")?.id;
 
-    let refused = first[0].replace_node(lost).await.expect_err("the node runs");
+    let refused = first[0].replace_node(lost).await.expect_err("the node is still running");
     ensure!(refused.message().contains("stop it first"), "{refused}");
     kill(&mut cluster, 1, &key, &producers).await?;
     fs::remove_dir_all(cluster.nodes[1].directory())?;
     let others = clients(&cluster, &key).await?;
-    // The empty node waits for its place, and is ready when it has all that the catalog says.
+    // The empty node blocks until it is admitted as the replacement, and becomes ready once it has the catalog.
     let (started, new) = tokio::join!(cluster.nodes[1].restart(), async {
         let replaced = eventually("a leader of each partition", DEADLINE, async || {
             others[0].replace_node(lost).await.map_err(anyhow::Error::from)
@@ -134,7 +137,7 @@ async fn a_node_that_lost_its_data_is_replaced_and_then_stands_in_for_another() 
     });
     started?;
     let new = new?.id;
-    eventually("a copy of every partition", DEADLINE, async || {
+    eventually("a replica of every partition on the new node", DEADLINE, async || {
         let status = others[0].cluster().await?;
         let replicas: Vec<_> = status.partitions.iter().flat_map(|partition| &partition.replicas).collect();
         ensure!(replicas.iter().all(|replica| replica.state() == ReplicaState::Voter), "{status:?}");
@@ -144,22 +147,23 @@ async fn a_node_that_lost_its_data_is_replaced_and_then_stands_in_for_another() 
     })
     .await?;
 
-    // The new node and one other are a majority now.
+    // After this kill, the quorum depends on the new node.
     kill(&mut cluster, 0, &key, &producers).await?;
     let acknowledged = producers.finish().await?;
     check_delivered(&receiver, &acknowledged, DEADLINE).await?;
     check_order(&receiver)?;
-    let through_new = Client::connect(cluster.nodes[1].address().context("it runs")?, &key).await?;
+    let through_new =
+        Client::connect(cluster.nodes[1].address().context("the node is not running")?, &key).await?;
     check_stored(&through_new, &acknowledged).await.context("read through the new node")?;
     check_settled(&through_new, &subscription, DEADLINE).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_stopped_node_is_removed_and_its_place_stays_open() -> anyhow::Result<()> {
+async fn removing_node_requires_stopping_it_and_leaves_vacancy() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&SETTINGS).await?;
     let (key, through, removed) = (
         cluster.key()?,
-        cluster.nodes[0].address().context("it runs")?.to_owned(),
+        cluster.nodes[0].address().context("the node is not running")?.to_owned(),
         cluster.addresses[1].clone(),
     );
     let remove = || {
@@ -169,12 +173,12 @@ async fn only_a_stopped_node_is_removed_and_its_place_stays_open() -> anyhow::Re
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     };
-    let refused = remove().expect_err("the node runs").to_string();
+    let refused = remove().expect_err("the node is still running").to_string();
     ensure!(refused.contains("remove node") && refused.contains("stop it first"), "{refused}");
     cluster.nodes[1].kill()?;
     eventually("a leader of each partition", DEADLINE, async || remove()).await?;
     let client = Client::connect(&through, &key).await?;
-    eventually("an open place", DEADLINE, async || {
+    eventually("the node to be listed as expected", DEADLINE, async || {
         let nodes = client.cluster().await?.nodes;
         ensure!(
             nodes.iter().any(|node| node.address == removed && node.state() == NodeState::Expected),
@@ -186,7 +190,7 @@ async fn only_a_stopped_node_is_removed_and_its_place_stays_open() -> anyhow::Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_copy_is_replaced_by_itself() -> anyhow::Result<()> {
+async fn damaged_replica_is_replaced_automatically() -> anyhow::Result<()> {
     let receiver = Receiver::start().await;
     let mut cluster = Cluster::start(&SETTINGS).await?;
     let key = cluster.key()?;
@@ -200,7 +204,8 @@ async fn a_damaged_copy_is_replaced_by_itself() -> anyhow::Result<()> {
     producers.use_clients(clients(&cluster, &key).await?);
     cluster.nodes[2].restart().await?;
 
-    let through_damaged = Client::connect(cluster.nodes[2].address().context("it runs")?, &key).await?;
+    let through_damaged =
+        Client::connect(cluster.nodes[2].address().context("the node is not running")?, &key).await?;
     check_replaced(&through_damaged, &directory).await?;
     kill(&mut cluster, 0, &key, &producers).await?;
     let acknowledged = producers.finish().await?;
@@ -209,10 +214,10 @@ async fn a_damaged_copy_is_replaced_by_itself() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_that_is_damaged_while_its_node_runs_is_replaced_without_a_restart() -> anyhow::Result<()> {
+async fn replica_damaged_at_runtime_is_replaced_without_restart() -> anyhow::Result<()> {
     const EVENTS: usize = 24;
     let mut settings = SETTINGS.to_vec();
-    // What is read comes from the disk.
+    // Use a small cache so that reads go to the disk.
     settings.push(("FANFARE_STORAGE__CACHE_BYTES", "1MiB"));
     let cluster = Cluster::start(&settings).await?;
     let clients = clients(&cluster, &cluster.key()?).await?;
@@ -229,7 +234,7 @@ async fn a_copy_that_is_damaged_while_its_node_runs_is_replaced_without_a_restar
     .await?;
     damage_after(&segments_with(directory, b"large-00")?, b"large-00", 1_000)?;
 
-    let refused = through_damaged.read_all().await.expect_err("what is damaged is not served");
+    let refused = through_damaged.read_all().await.expect_err("damaged data must not be served");
     ensure!(refused.code() == Code::DataLoss, "{refused}");
     check_replaced(through_damaged, directory).await?;
     eventually("all events again", DEADLINE, async || {
@@ -239,10 +244,10 @@ async fn a_copy_that_is_damaged_while_its_node_runs_is_replaced_without_a_restar
     .await
 }
 
-/// Waits until a new copy is whole in the place of a damaged one, whose files are kept.
+/// Waits until a damaged replica has been quarantined and its replacement is a voter.
 async fn check_replaced(client: &Client, directory: &Path) -> anyhow::Result<()> {
-    eventually("a new copy instead of the damaged one", DEADLINE, async || {
-        ensure!(directory.join("quarantine").exists(), "the damaged files are kept");
+    eventually("the damaged replica to be replaced", DEADLINE, async || {
+        ensure!(directory.join("quarantine").exists(), "the damaged files should be quarantined");
         let status = client.cluster().await?;
         let replicas: Vec<_> = status.partitions.iter().flat_map(|partition| &partition.replicas).collect();
         ensure!(status.partitions.len() == 8 && replicas.len() == 24, "{status:?}");
@@ -252,9 +257,9 @@ async fn check_replaced(client: &Client, directory: &Path) -> anyhow::Result<()>
     .await
 }
 
-/// Waits until `drained` leads neither a partition nor the catalog, and others lead everything.
+/// Waits until nodes other than `drained` lead the catalog and every partition.
 async fn leads_nothing(client: &Client, drained: u64) -> anyhow::Result<()> {
-    eventually("others lead everything", DEADLINE, async || {
+    eventually("other nodes to lead everything", DEADLINE, async || {
         let status = client.cluster().await?;
         let node = status.nodes.iter().find(|node| node.id == drained).context("it is a member")?;
         ensure!(node.drained && !node.leads_catalog, "{node:?}");
@@ -266,7 +271,7 @@ async fn leads_nothing(client: &Client, drained: u64) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drained_node_leads_nothing_and_a_chosen_one_does_while_events_go_on() -> anyhow::Result<()> {
+async fn drain_and_leadership_transfer_work_under_load() -> anyhow::Result<()> {
     let receiver = Receiver::start().await;
     let mut cluster = Cluster::start(&SETTINGS).await?;
     let key = cluster.key()?;
@@ -279,14 +284,14 @@ async fn a_drained_node_leads_nothing_and_a_chosen_one_does_while_events_go_on()
 
     first[0].drain_node(ids[2]).await?;
     leads_nothing(&first[1], ids[2]).await?;
-    let refused = first[1].transfer_leadership("events/0", ids[2]).await.expect_err("it is drained");
+    let refused = first[1].transfer_leadership("events/0", ids[2]).await.expect_err("the node is drained");
     ensure!(refused.message().contains("undrain it first"), "{refused}");
-    // An election may make it a leader, which it does not stay.
+    // The drained node may win the election, but it must hand the leadership over again.
     kill(&mut cluster, 0, &key, &producers).await?;
     leads_nothing(&first[1], ids[2]).await?;
-    // For a second its last answer counts, and what it lacks is the reason.
-    eventually("a node that does not answer", DEADLINE, async || {
-        let refused = first[1].transfer_leadership("events/0", ids[0]).await.expect_err("it does not run");
+    // The node counts as reachable for another second. Until then, the error reports its lag instead.
+    eventually("the node to be reported as unreachable", DEADLINE, async || {
+        let refused = first[1].transfer_leadership("events/0", ids[0]).await.expect_err("the node is down");
         ensure!(refused.message().contains("is not responding"), "{refused}");
         Ok(())
     })
@@ -299,7 +304,7 @@ async fn a_drained_node_leads_nothing_and_a_chosen_one_does_while_events_go_on()
     leads_nothing(&again[2], ids[2]).await?;
 
     again[0].drain_node(ids[0]).await?;
-    let last = again[0].drain_node(ids[1]).await.expect_err("somebody has to lead");
+    let last = again[0].drain_node(ids[1]).await.expect_err("one node must remain able to lead");
     ensure!(last.message().contains("undrain another node first"), "{last}");
     again[0].undrain_node(ids[0]).await?;
     again[0].undrain_node(ids[2]).await?;
@@ -317,7 +322,8 @@ async fn a_drained_node_leads_nothing_and_a_chosen_one_does_while_events_go_on()
     check_order(&receiver).map(drop)
 }
 
-/// One account's events are in one partition: a kill of its leader stops them until another leads.
+/// Writes failover times to `cluster.txt`. An account's events are in one partition, so only kills of that partition's
+/// leader interrupt acknowledgements.
 fn report(pauses: &[Duration], acknowledged: usize, repeats: usize) -> anyhow::Result<()> {
     let kills = pauses.len();
     let mut fail_overs: Vec<_> = pauses.iter().filter(|pause| **pause > Duration::from_millis(200)).collect();

@@ -1,4 +1,4 @@
-//! Dead letters that cross nodes: one node delivers, another leads the stream of letters, and the two change places.
+//! Tests dead-lettering when different nodes lead the event and dead-letter partitions, and the leaders keep changing.
 
 use std::{cell::Cell, collections::BTreeSet, time::Instant};
 
@@ -8,12 +8,12 @@ use fanfare_tests::client::assert_accounted;
 
 use super::*;
 
-/// Each node delivers once; FANFARE_POISON_SECONDS asks for more.
+/// Enough for each node to deliver once. Set `FANFARE_POISON_SECONDS` to run longer.
 const ROUNDS_MIN: usize = 3;
 const EVENTS_OF_A_ROUND: usize = 200;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_refused_event_has_one_dead_letter_whoever_leads_the_letters() -> anyhow::Result<()> {
+async fn rejected_events_are_dead_lettered_once_across_leader_changes() -> anyhow::Result<()> {
     let is_poison = |request: &ReceivedRequest| String::from_utf8_lossy(&request.body).contains("poison");
     let answer = move |request: &_| answer_with(if is_poison(request) { 400 } else { 200 }, "");
     let receiver = fanfare_testkit::Receiver::start(answer).await;
@@ -37,8 +37,8 @@ async fn each_refused_event_has_one_dead_letter_whoever_leads_the_letters() -> a
             })
             .await?;
         }
-        eventually("a letter for each refused event", DEADLINE, async || {
-            // A refusal counts against an event only after a delivery of another.
+        eventually("a dead letter for each rejected event", DEADLINE, async || {
+            // A rejection counts against an event only after another event has been delivered.
             let healthy = healthy.replace(healthy.get() + 1);
             publish(client, &format!("healthy-{healthy}")).await?;
             let stats = client.stats(&subscription).await?;
@@ -52,7 +52,7 @@ async fn each_refused_event_has_one_dead_letter_whoever_leads_the_letters() -> a
         let mut letters =
             Vec::from_iter(client.dead_letters(&subscription).await?.into_iter().map(|event| event.id));
         letters.sort_unstable();
-        ensure!(letters.iter().eq(&poison), "{} letters of {} events", letters.len(), poison.len());
+        ensure!(letters.iter().eq(&poison), "{} dead letters for {} events", letters.len(), poison.len());
     }
     println!("{} dead letters in {:?}", poison.len(), started.elapsed());
     Ok(())

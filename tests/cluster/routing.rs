@@ -1,4 +1,4 @@
-//! The client library in a cluster whose leader moves.
+//! Tests the client library's routing when partition leadership moves.
 
 use fanfare_proto::v1::PublishRoute;
 use tokio::time::{Instant, interval};
@@ -6,7 +6,7 @@ use tokio::time::{Instant, interval};
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_follows_the_leader_and_keeps_its_order() -> anyhow::Result<()> {
+async fn publish_stream_follows_leader_and_preserves_order() -> anyhow::Result<()> {
     let cluster = Cluster::start(&SETTINGS).await?;
     let addresses: Vec<_> = cluster.nodes.iter().filter_map(|node| node.address()).collect();
     let client = Client::connect(&addresses.join(","), &cluster.key()?).await?;
@@ -21,7 +21,7 @@ async fn a_stream_follows_the_leader_and_keeps_its_order() -> anyhow::Result<()>
         eventually("another leader", DEADLINE, transfer).await?;
         let (deadline, mut pace) = (Instant::now() + DEADLINE, interval(Duration::from_millis(10)));
         loop {
-            ensure!(pace.tick().await < deadline, "the stream stays with a follower");
+            ensure!(pace.tick().await < deadline, "the stream did not move to the leader");
             for _ in 0..4 {
                 stream.send(vec![numbered(sent)]).await?;
                 sent += 1;
@@ -35,7 +35,7 @@ async fn a_stream_follows_the_leader_and_keeps_its_order() -> anyhow::Result<()>
             }
         }
     }
-    ensure!(was_forwarded, "one node cannot be both leaders");
+    ensure!(was_forwarded, "at least one of the transfers should have caused forwarding");
     let stored =
         client.read_all().await?.into_iter().filter_map(|stored| stored.event?.id.parse::<usize>().ok());
     ensure!(stored.eq(0..sent));

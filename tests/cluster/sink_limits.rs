@@ -1,4 +1,4 @@
-//! One sink to which all three nodes send: its limits hold for them together.
+//! Tests that a sink's limits apply across the cluster when all three nodes deliver to it.
 
 use fanfare_proto::v1::{
     CreateSubscriptionRequest, DeliverySettings, Selector, Sink, Subscription, WebhookSink, sink::Kind,
@@ -11,12 +11,14 @@ use fanfare_tests::{
 use super::*;
 
 const EVENTS_OF_AN_ACCOUNT: u32 = 40;
-/// The least time that [`Behaviour::Slow`] takes.
+/// The minimum response time of [`Behaviour::Slow`].
 const ANSWER_TIME: Duration = Duration::from_millis(10);
-/// A new leader does not count the requests under way, and a busy machine may elect one.
+/// A few overlaps are allowed, because a busy machine may trigger an election and a new leader does not count the
+/// requests that are already in flight.
 const OVERLAPS_MAX: usize = 3;
 
-/// An account and three subaccounts, each in a partition of its own. The first node leads two of them, the account's among them.
+/// An account and three subaccounts, each in its own partition. The first node leads two of the partitions, including
+/// the parent account's.
 struct Family {
     cluster: Cluster,
     accounts: Vec<Client>,
@@ -28,7 +30,7 @@ impl Family {
         let (cluster, receivers) =
             (Cluster::start(&SETTINGS).await?, Receivers::start(0, [behaviour]).await?);
         let founder = cluster.nodes.iter().find(|node| node.key().is_ok()).context("a node has the key")?;
-        let address = founder.address().context("it runs")?;
+        let address = founder.address().context("the node is not running")?;
         let parent = Client::connect(address, &founder.key()?).await?;
         let mut accounts = vec![parent.clone()];
         let parent_id = founder.ask(&["key", "create", "--role", "reader"], "/apiKey/accountId")?;
@@ -59,7 +61,7 @@ impl Family {
         Ok(Self { cluster, accounts, receivers })
     }
 
-    /// The number of an event tells its account.
+    /// Publishes events for every account. An event's sequence number identifies its account.
     async fn publish(&self) -> anyhow::Result<()> {
         for (number, account) in (0..).zip(&self.accounts) {
             let ids = (0..EVENTS_OF_AN_ACCOUNT).map(|key| EventName { key, number }.to_string());
@@ -82,21 +84,20 @@ impl Family {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_share_the_rate_of_a_sink() -> anyhow::Result<()> {
+async fn sink_rate_limit_is_shared_across_nodes() -> anyhow::Result<()> {
     let delivery = DeliverySettings { requests_per_second_max: 50, ..DeliverySettings::default() };
     let family = Family::start(Behaviour::TakesAll, delivery).await?;
     let began = family.receivers.now();
     family.publish().await?;
     family.delivered(4 * EVENTS_OF_AN_ACCOUNT).await?;
-    // 3.1 s at that rate; nodes that count for themselves take 1.5 s.
+    // A shared limit takes 3.1 s. A separate limit per node would take 1.5 s.
     let took = family.receivers.now() - began;
     ensure!(took > Duration::from_millis(2_700), "160 requests in {took:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn partitions_take_turns_with_one_request_at_a_time_and_a_dead_node_keeps_no_lease()
--> anyhow::Result<()> {
+async fn sink_concurrency_is_shared_fairly_and_dead_node_loses_lease() -> anyhow::Result<()> {
     let delivery = DeliverySettings { concurrency_max: 1, ..DeliverySettings::default() };
     let mut family = Family::start(Behaviour::Slow, delivery).await?;
     family.publish().await?;
@@ -104,11 +105,11 @@ async fn partitions_take_turns_with_one_request_at_a_time_and_a_dead_node_keeps_
     let served = family.receivers.ledger(0).accepted().into_keys().map(|event| event.number);
     let served = std::collections::BTreeSet::from_iter(served);
     ensure!(served.len() == 4, "only the accounts {served:?} had a turn");
-    // The node has a backlog, so it holds a lease or waits for one.
+    // The node has a backlog, so it is either holding a lease or waiting for one.
     family.cluster.nodes[1].kill()?;
     family.delivered(4 * EVENTS_OF_AN_ACCOUNT).await?;
     let receipts = family.receivers.ledger(0).receipts;
     let overlaps = receipts.windows(2).filter(|pair| pair[1].at < pair[0].at + ANSWER_TIME).count();
-    ensure!(overlaps <= OVERLAPS_MAX, "{overlaps} of {} requests met another one", receipts.len());
+    ensure!(overlaps <= OVERLAPS_MAX, "{overlaps} of {} requests overlapped", receipts.len());
     Ok(())
 }

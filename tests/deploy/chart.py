@@ -1,4 +1,4 @@
-"""The Helm chart: Kubernetes takes what it renders, and the program takes what Kubernetes would give it."""
+"""Tests that the Helm chart renders valid Kubernetes objects and a configuration that the binary can run with."""
 
 import base64
 import itertools
@@ -27,7 +27,7 @@ PASSWORD = "correct-horse-battery-staple"
 
 
 def helm(*arguments, values=None):
-    """Runs Helm with values as a file."""
+    """Runs Helm, passing `values` in a temporary file."""
     with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
         json.dump(values or {}, file)
         file.flush()
@@ -36,7 +36,7 @@ def helm(*arguments, values=None):
 
 
 def render(values, release="fanfare"):
-    """The objects of a release, by kind and name."""
+    """Renders a release and returns its objects, keyed by kind and name."""
     rendered = helm("template", release, CHART, values=values)
     if rendered.returncode != 0:
         raise AssertionError(rendered.stderr)
@@ -45,7 +45,7 @@ def render(values, release="fanfare"):
 
 
 class Rendering(unittest.TestCase):
-    def test_kubernetes_takes_the_objects_of_every_choice(self):
+    def test_all_value_combinations_render_valid_objects(self):
         choices = [
             [{"replicaCount": 1}, {"replicaCount": 3}],
             [SECURED, PLAIN, {**SECURED, "peers": {"tls": {"mode": "permissive", "existingSecret": "peers"}}}],
@@ -82,13 +82,13 @@ class Rendering(unittest.TestCase):
             self.assertEqual(linted.returncode, 0, linted.stdout + linted.stderr)
             for (kind, name), found in render(values, "shop").items():
                 self.assertTrue(name.startswith("shop-fanfare"), name)
-                # Of the Prometheus operator, not of Kubernetes.
+                # This is a custom resource of the Prometheus Operator, so Kubernetes has no schema for it.
                 if kind == "ServiceMonitor":
                     continue
                 for version in KUBERNETES:
                     kubernetes_validate.validate(found, version, strict=True)
 
-    def test_values_that_mean_nothing_are_refused(self):
+    def test_invalid_values_are_rejected(self):
         for wrong, told in [
             ({"replicaCount": 2}, "replicaCount"),
             ({"replicaCount": 5}, "replicaCount"),
@@ -104,7 +104,7 @@ class Rendering(unittest.TestCase):
 
 
 class Pod:
-    """The containers of one pod as processes: its name leads to a loopback address of its own."""
+    """Runs a pod's containers as local processes. Each pod's host name resolves to its own loopback address."""
 
     def __init__(self, stateful_set, ordinal, folder, secrets):
         spec = stateful_set["spec"]["template"]["spec"]
@@ -118,7 +118,7 @@ class Pod:
         self.mounts = {mount["mountPath"]: str(sources[mount["name"]]) for mount in self.container["volumeMounts"]}
 
     def environment(self, container):
-        """As the kubelet makes it, but for addresses and paths."""
+        """Builds the environment as the kubelet would, but with local addresses and paths."""
         variables = {}
         for variable in container["env"]:
             if "valueFrom" in variable:
@@ -134,7 +134,7 @@ class Pod:
         return {"FANFARE_NODE__DATA_DIR": self.mounts[default], **variables}
 
     def run(self, container, arguments, **options):
-        """A program of the image in a container: with the hosts file of the test, which only it sees."""
+        """Runs the binary with a container's environment, in a mount namespace with the test's hosts file."""
         inside = 'mount --bind "$0" /etc/hosts && exec "$@"'
         program = os.environ["FANFARE_BINARY"]
         command = ["unshare", "--mount", "sh", "-c", inside, self.folder / "hosts", program, *arguments]
@@ -152,14 +152,14 @@ class Pod:
             self.process.wait(DEADLINE_SECONDS)
 
     def execute(self, *arguments):
-        """The output of a command, as `kubectl exec` runs it."""
+        """Runs a command as `kubectl exec` would and returns its output."""
         process = self.run(self.container, arguments, stdout=subprocess.PIPE, text=True)
         output, _ = process.communicate(timeout=DEADLINE_SECONDS)
         assert process.returncode == 0, arguments
         return output.strip()
 
     def answers(self, probe):
-        """True if the kubelet would take the probe as passed."""
+        """Returns True if the probe succeeds."""
         target = self.container[probe]["httpGet"]
         [port] = [port["containerPort"] for port in self.container["ports"] if port["name"] == target["port"]]
         try:
@@ -171,7 +171,7 @@ class Pod:
 
 class Running(unittest.TestCase):
     def start(self, values):
-        """Starts the pods of a release, and waits until Kubernetes would call them ready."""
+        """Starts the pods of a release and waits until all of their probes succeed."""
         folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
         small = {
             "publish": {"partitions": 2},
@@ -203,7 +203,7 @@ class Running(unittest.TestCase):
             logs = "\n".join((folder / f"{pod.name}.log").read_text() for pod in pods)
             self.assertLess(time.monotonic(), deadline, f"the pods are not ready:\n{logs}")
             for pod in pods:
-                self.assertIsNone(pod.process.poll(), f"{pod.name} ended:\n{logs}")
+                self.assertIsNone(pod.process.poll(), f"{pod.name} exited:\n{logs}")
             time.sleep(0.1)
         return pods
 
@@ -216,7 +216,7 @@ class Running(unittest.TestCase):
         self.assertEqual(read["event"]["data"], {"total": 42}, read)
 
     def files_with_the_password_of_a_sink(self, pods):
-        """Gives a sink a URL with a password, and looks for that in everything that the pods have written."""
+        """Creates a sink with a password in its URL, and returns the pods' files that contain the password."""
         caller = ["--addr", f"http://{pods[0].address}:7070", "--key", pods[0].execute("account", "first-key")]
         url = f"https://user:{PASSWORD}@example.com/hook"
         pods[0].execute("sink", "create", "webhook", "--url", url, *caller)
@@ -226,23 +226,23 @@ class Running(unittest.TestCase):
         self.assertGreater(len(written), 10 * len(pods))
         return [file for file in written if PASSWORD.encode() in file.read_bytes()]
 
-    def test_three_pods_are_a_cluster_that_keeps_its_secrets(self):
+    def test_three_pods_form_cluster_and_encrypt_secrets(self):
         encrypted = {"persistence": {"encryptionKeysSecret": "keys"}}
         pods = self.start({**PLAIN, **encrypted, "peers": {"tls": {"existingSecret": "peers"}}})
         self.assertEqual(len(pods), 3)
         self.publish_through_the_first_and_read_through_the_last(pods)
         self.assertEqual(self.files_with_the_password_of_a_sink(pods), [])
 
-    def test_a_single_pod_founds_its_node_once(self):
+    def test_single_pod_is_initialized_only_once(self):
         [pod] = self.start({**PLAIN, "replicaCount": 1})
         self.publish_through_the_first_and_read_through_the_last([pod])
         pod.stop()
         pod.start()
         deadline = time.monotonic() + DEADLINE_SECONDS
         while not pod.answers("readinessProbe"):
-            self.assertLess(time.monotonic(), deadline, "the pod does not come back")
+            self.assertLess(time.monotonic(), deadline, "the pod did not become ready again")
             time.sleep(0.1)
-        # Without a key: the search finds what there is.
+        # Without encryption the password must be found, which shows that the search works.
         self.assertNotEqual(self.files_with_the_password_of_a_sink([pod]), [])
 
 

@@ -1,4 +1,4 @@
-"""The compose file: three containers that go on without one of them, on a Docker engine of this test's own."""
+"""Tests on a private Docker engine that the cluster in compose.yaml keeps delivering when a container is killed."""
 
 import functools
 import json
@@ -17,7 +17,7 @@ class Compose(unittest.TestCase):
         engine = self.enterContext(docker_engine(self.folder))
         self.environment = {**engine, "COMPOSE_PROJECT_NAME": "fanfare-test"}
         build_image(self.folder / "image", "fanfare", self.environment)
-        # The certificates lie beside the file that names them.
+        # The compose file expects the certificates in its own directory.
         shutil.copy(ROOT / "deploy/compose.yaml", self.folder)
         created = run(PROGRAM, "cluster", "certs", "--dir", self.folder / "certificates", "node-1", "node-2", "node-3")
         run("chmod", "-R", "a+rX", *created.splitlines())
@@ -29,7 +29,7 @@ class Compose(unittest.TestCase):
         return run("docker-compose", "-f", self.folder / "compose.yaml", *arguments, env=self.environment)
 
     def is_healthy(self, node):
-        """True if the engine says so, which it does every ten seconds."""
+        """Returns True if the container's health check, which runs every ten seconds, has passed."""
         container = self.compose("ps", "--quiet", node)
         return self.docker("inspect", "--format", "{{.State.Health.Status}}", container) == "healthy"
 
@@ -42,13 +42,13 @@ class Compose(unittest.TestCase):
         return subprocess.run(check, capture_output=True, check=False).returncode == 0
 
     def publish(self, port, count):
-        """Publishes events through the node at the port, each until it is taken, and gives their ids."""
+        """Publishes `count` events through the node at `port` and returns their IDs."""
         ids = []
         for _ in range(count):
             ids.append(self.fanfare(port, "publish", "test.compose", "{}")["id"])
         return ids
 
-    def test_a_cluster_delivers_on_without_a_node_and_takes_it_back(self):
+    def test_cluster_keeps_delivering_while_each_node_restarts(self):
         self.addCleanup(self.compose, "down", "--volumes")
         self.compose("up", "--detach", "--no-build")
         nodes = {"node-1": 7070, "node-2": 7170, "node-3": 7270}
@@ -63,12 +63,12 @@ class Compose(unittest.TestCase):
             eventually("the events arrive", lambda: set(ids) <= set(received()))
 
         arrive(self.publish(nodes["node-2"], 20))
-        # Each in turn, so that one of them is the leader of the account's partition.
+        # Kill each node in turn, so that the leader of the account's partition is killed at least once.
         for killed, other in [("node-1", "node-2"), ("node-2", "node-3"), ("node-3", "node-1")]:
             self.docker("kill", self.compose("ps", "--quiet", killed))
             arrive(self.publish(nodes[other], 20))
             self.compose("start", killed)
-            eventually(f"{killed} takes events", functools.partial(self.answers, nodes[killed]))
+            eventually(f"{killed} is healthy", functools.partial(self.answers, nodes[killed]))
         arrive(self.publish(nodes["node-3"], 20))
 
 

@@ -1,4 +1,4 @@
-"""The Helm chart on a Kubernetes of three machines: installed, upgraded, drained and removed while events go on."""
+"""Installs, upgrades, drains and uninstalls the Helm chart on a three-machine Kubernetes cluster under load."""
 
 import json
 import os
@@ -19,12 +19,12 @@ IMAGE = "fanfare:0.1.0"
 TYPE = "test.kubernetes"
 PEERS = ",".join(f"fanfare-{ordinal}.fanfare-peers" for ordinal in range(3))
 PLAIN = {"peers": {"tls": {"existingSecret": "fanfare-peers"}}, "clients": {"allowPlaintext": True}}
-# The sinks of the tests are pods.
+# The test sinks are pods, so allow the pod and service networks.
 SETTINGS = {"delivery": {"allow_cidrs": ["10.78.0.0/16", "10.79.0.0/16"], "allow_http": True}}
 
 
 def save_images(folder):
-    """An archive of the broker's image, and of the one that holds the namespaces of each pod."""
+    """Builds the Fanfare image and the pod sandbox (pause) image, and returns an archive of both."""
     pause, archive = folder / "pause", folder / "images.tar"
     pause.mkdir(parents=True)
     program = "int pause(void); int main(void) { for (;;) pause(); }"
@@ -38,7 +38,7 @@ def save_images(folder):
 
 
 def volume(machine, namespace, disk="disk"):
-    """An empty disk of a machine for a claim in the namespace."""
+    """Returns an empty PersistentVolume on `machine` for a claim in `namespace`."""
     path = machine.folder / f"{namespace}-{disk}"
     path.mkdir()
     host = {"key": "kubernetes.io/hostname", "operator": "In", "values": [machine.name]}
@@ -57,7 +57,7 @@ def volume(machine, namespace, disk="disk"):
 
 
 def pod(name, *arguments):
-    """A pod that runs the program, as strict as its namespace demands."""
+    """Returns a pod that runs the binary and satisfies the restricted Pod Security Standard."""
     security = {
         "allowPrivilegeEscalation": False,
         "capabilities": {"drop": ["ALL"]},
@@ -74,7 +74,7 @@ def pod(name, *arguments):
 
 
 class Connections:
-    """Connects to an address again and again, each time anew, and keeps what fails."""
+    """Repeatedly opens new connections to an address and records the failures."""
 
     def __init__(self, address):
         self.address, self.count, self.failures = address, 0, []
@@ -109,7 +109,7 @@ class Kubernetes(unittest.TestCase):
             machine.load_images(archive)
 
     def setUp(self):
-        """A namespace that takes nothing but restricted pods, and a disk on each machine."""
+        """Creates a namespace that admits only restricted pods, and a volume on each machine."""
         self.namespace = self.id().split("_")[-1]
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         self.apply(
@@ -122,7 +122,7 @@ class Kubernetes(unittest.TestCase):
         self.create_secret("fanfare-peers", PEERS)
 
     def tearDown(self):
-        """Keeps the logs of the pods, and removes these."""
+        """Saves the pods' logs and deletes the namespace."""
         for machine in self.cluster.machines:
             for logs in (machine.folder / "var/log/pods").glob(f"{self.namespace}_*"):
                 shutil.copytree(logs, self.folder / logs.name)
@@ -136,12 +136,12 @@ class Kubernetes(unittest.TestCase):
         self.kubectl("apply", "--filename", "-", input=json.dumps(items))
 
     def create_secret(self, name, hosts):
-        """A secret with a certificate for the hosts."""
+        """Creates a Secret with a certificate for `hosts`."""
         made = run(PROGRAM, "cluster", "certs", "--dir", self.folder / name, hosts)
         self.kubectl("create", "secret", "generic", name, "--from-file", made)
 
     def helm(self, action, values):
-        """Installs or upgrades the release, waits until it is ready, and gives the commands that Helm prints."""
+        """Installs or upgrades the release, waits until it is ready, and returns the commands in its notes."""
         file = self.folder / "values.json"
         file.write_text(json.dumps({"persistence": {"storageClass": self.namespace}, "config": SETTINGS, **values}))
         printed = self.cluster.run("helm", "-n", self.namespace, action, "fanfare", CHART, "--values", file)
@@ -150,7 +150,7 @@ class Kubernetes(unittest.TestCase):
         return commands
 
     def shell(self, command, **variables):
-        """The output of a command as Helm prints it."""
+        """Runs a command from the release notes and returns its output."""
         path = f"{self.folder}/bin:{self.cluster.environment['PATH']}"
         environment = {**self.cluster.environment, "PATH": path, **variables}
         return run("sh", "-c", command, env=environment, timeout=DEADLINE_SECONDS)
@@ -162,16 +162,16 @@ class Kubernetes(unittest.TestCase):
         return commands
 
     def fanfare(self, *arguments):
-        """The program's answer through the service."""
+        """Runs a client command against the Service and returns its parsed output."""
         address = f"http://{self.address}:7070"
         return json.loads(run(PROGRAM, *arguments, "-o", "json", "--addr", address, "--key", self.key))
 
     def read_pod(self, name, field):
-        """A field of the pod, empty if there is none."""
+        """Returns a field of a pod, or an empty string if the pod does not exist."""
         return self.kubectl("get", "pod", name, "--ignore-not-found", "--output", f"jsonpath={{{field}}}")
 
     def start_flow(self):
-        """Starts a pod that publishes without an end, and one to which the events are delivered."""
+        """Starts a pod that publishes continuously and a pod that receives the events."""
         self.apply(pod("receiver", "receiver", "--listen", "0.0.0.0:7079"))
         self.kubectl("expose", "pod", "receiver", "--port=7079")
         self.fanfare("type", "create", TYPE)
@@ -184,13 +184,13 @@ class Kubernetes(unittest.TestCase):
         eventually("events are acknowledged", self.acknowledged)
 
     def acknowledged(self):
-        """Ids of the events that the publisher was told to be stored, all of which it sent."""
+        """Returns the IDs of the acknowledged events, and asserts that no publish has failed."""
         answers = [json.loads(line) for line in self.kubectl("logs", "publisher").splitlines()]
         self.assertEqual([answer for answer in answers if "position" not in answer], [])
         return {answer["id"] for answer in answers}
 
     def check_deliveries(self):
-        """Waits until everything acknowledged by now has arrived."""
+        """Waits until every event acknowledged so far has been delivered."""
         acknowledged = self.acknowledged()
         received = lambda: self.kubectl("logs", "receiver").split()
         eventually("the events arrive", lambda: acknowledged <= set(received()))
@@ -200,7 +200,7 @@ class Kubernetes(unittest.TestCase):
         self.install({**PLAIN, "peers": {"tls": {"mode": "off"}}})
         self.start_flow()
         with Connections((self.address, 7070)) as connections:
-            # The machine on the way learns late that a pod ends, as in a cluster with much to do.
+            # Delay the endpoint update on the ingress machine, as would happen in a busy cluster.
             proxy = self.cluster.processes["machine-0-kube-proxy"]
             proxy.send_signal(signal.SIGSTOP)
             deleted = self.read_pod("fanfare-1", ".metadata.uid")
@@ -212,7 +212,7 @@ class Kubernetes(unittest.TestCase):
             eventually("another pod", lambda: self.read_pod("fanfare-1", ".metadata.uid") not in ("", deleted))
             self.kubectl("rollout", "status", "statefulset/fanfare")
             self.check_deliveries()
-            # Certificates for the nodes come by two upgrades, the second with another changed value.
+            # Enabling TLS between nodes takes two upgrades. The second one also changes a setting.
             self.helm("upgrade", {**PLAIN, "peers": {"tls": {"mode": "permissive", "existingSecret": "fanfare-peers"}}})
             self.helm("upgrade", {**PLAIN, "config": {**SETTINGS, "storage": {"retention": "8h"}}})
             count = self.check_deliveries()
@@ -221,7 +221,7 @@ class Kubernetes(unittest.TestCase):
         environment = self.read_pod("fanfare-0", ".spec.containers[0].env")
         self.assertIn({"name": "FANFARE_STORAGE__RETENTION", "value": '"8h"'}, json.loads(environment))
 
-    def test_a_second_machine_is_not_drained(self):
+    def test_disruption_budget_blocks_second_drain(self):
         self.install()
         self.start_flow()
         machines = [self.read_pod(f"fanfare-{ordinal}", ".spec.nodeName") for ordinal in range(2)]
@@ -248,7 +248,7 @@ class Kubernetes(unittest.TestCase):
         self.kubectl("rollout", "status", "statefulset/fanfare", "--timeout=60s")
         self.check_deliveries()
 
-    def test_events_outlive_their_release(self):
+    def test_events_survive_reinstall(self):
         self.install()
         self.fanfare("type", "create", TYPE)
         published = self.fanfare("publish", TYPE, '{"total": 42}')

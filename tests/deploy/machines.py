@@ -1,6 +1,6 @@
-"""A Kubernetes of three machines on this one: its real programs, each machine with a network and a /var of its own.
+"""Runs a real three-machine Kubernetes cluster on this host. Each machine has its own network namespace and /var.
 
-`tests/deploy/run kubernetes` makes the namespaces in which it runs, and with which all of its processes end.
+`tests/deploy/run kubernetes` creates the enclosing namespaces. All processes exit when those are removed.
 """
 
 import json
@@ -10,12 +10,12 @@ import subprocess
 
 from processes import eventually, run
 
-# The network of the machines, with the control plane at its first address, those of their pods, and that of services.
+# The control plane's address on the machine network, and the service and pod networks.
 CONTROL_PLANE = "10.77.0.1"
 SERVICES = "10.79.0.0/16"
 PODS = "10.78.0.0/16"
 TOKEN = "the-only-user-of-this-cluster"
-# The kubelet sets these, and they would hold for the whole host. It leaves alone what has its value.
+# The kubelet would change these sysctls for the whole host. It leaves them alone if they appear to have these values.
 SYSTEM_SETTINGS = {
     "vm/overcommit_memory": 1,
     "vm/panic_on_oom": 0,
@@ -28,7 +28,7 @@ SYSTEM_SETTINGS = {
 
 class Cluster:
     def __init__(self, folder, tools):
-        """Starts a control plane and three machines with their data and logs in the folder."""
+        """Starts a control plane and three machines, with their data and logs in `folder`."""
         self.folder, self.tools = folder, tools
         self.processes = {}
         self.kubeconfig = folder / "kubeconfig"
@@ -40,7 +40,7 @@ class Cluster:
         run("ip", "link", "set", "machines", "up")
         self.start_control_plane()
         self.machines = [Machine(self, ordinal) for ordinal in range(3)]
-        # Services have their addresses on the machines alone: one of them is the way in.
+        # Service addresses exist only on the machines, so route them through the first one.
         run("ip", "route", "add", SERVICES, "via", self.machines[0].address)
         for machine in self.machines:
             ready = ["wait", "--for=condition=Ready", f"node/{machine.name}", "--timeout=1s"]
@@ -58,23 +58,23 @@ class Cluster:
         }
 
     def start(self, name, command, **options):
-        """Starts a program that ends with the test, with its log in the folder."""
+        """Starts a process that runs until the test ends, and logs its output to the cluster's folder."""
         with open(self.folder / f"{name}.log", "w", encoding="utf-8") as log:
             self.processes[name] = subprocess.Popen(command, stdout=log, stderr=log, **options)
         return self.processes[name]
 
     def stop(self):
-        """Ends the programs that were started. Their pods end with the namespaces."""
+        """Kills the processes that were started. The pods exit when the namespaces are removed."""
         for process in reversed(self.processes.values()):
             process.kill()
             process.wait()
 
     def check_processes(self):
-        """Fails with the end of its log if a program has ended."""
+        """Raises an error with the tail of the log if any process has exited."""
         for name, process in self.processes.items():
             if process.poll() is not None:
                 log = (self.folder / f"{name}.log").read_text().splitlines()
-                raise AssertionError("\n".join([f"{name} ended with {process.returncode}:", *log[-20:]]))
+                raise AssertionError("\n".join([f"{name} exited with {process.returncode}:", *log[-20:]]))
 
     def start_control_plane(self):
         self.start("etcd", [self.tools / "etcd", "--data-dir", self.folder / "etcd", "--unsafe-no-fsync"])
@@ -111,19 +111,19 @@ class Cluster:
         self.start("coredns", [self.tools / "coredns", "-conf", names])
 
     def run(self, *command, **options):
-        """The output of a command that succeeds, such as `kubectl`."""
+        """Runs a command such as `kubectl` against the cluster and returns its output. Raises an error if it fails."""
         self.check_processes()
         return run(*command, env=self.environment, **options)
 
     def answers(self, *arguments):
-        """True if kubectl succeeds."""
+        """Returns True if kubectl succeeds."""
         self.check_processes()
         command = ["kubectl", *arguments]
         return subprocess.run(command, env=self.environment, capture_output=True, check=False).returncode == 0
 
 
 class Machine:
-    """A kubelet with containerd, kube-proxy and a disk, reached over a cable of its own."""
+    """A Kubernetes node with a kubelet, containerd, kube-proxy, a disk and its own veth link."""
 
     def __init__(self, cluster, ordinal):
         self.cluster, self.name = cluster, f"machine-{ordinal}"
@@ -146,7 +146,7 @@ class Machine:
             f"--hostname-override={self.name}",
             f"--node-ip={self.address}",
         )
-        # Limits of connections are the host's, and stay.
+        # The conntrack limits apply to the whole host, so do not change them.
         connections = ["max-per-core", "tcp-timeout-established", "tcp-timeout-close-wait"]
         self.start(
             "kube-proxy",
@@ -158,7 +158,7 @@ class Machine:
         )
 
     def connect(self):
-        """Makes the machine's namespaces, which a process holds, and its place in the network."""
+        """Creates the machine's namespaces, which a sleeping process keeps alive, and connects them to the bridge."""
         holder = self.cluster.start(
             self.name, ["unshare", "--net", "--mount", "sh", "-c", "echo ready && exec sleep infinity"]
         )
@@ -189,7 +189,7 @@ class Machine:
         return path
 
     def load_images(self, archive):
-        """Gives containerd the images of an archive of `docker save`."""
+        """Imports the images in a `docker save` archive into containerd."""
         self.run("ctr", "--namespace", "k8s.io", "images", "import", archive)
 
     def containerd(self):
@@ -215,7 +215,7 @@ class Machine:
 version = 2
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "docker.io/library/pause:latest"
-# A test may run where scores below its own are not permitted.
+# The test may not be permitted to lower OOM scores below its own.
 restrict_oom_score_adj = true
 [plugins."io.containerd.grpc.v1.cri".cni]
 bin_dir = "{self.cluster.tools.parent}/lib/cni"
@@ -236,7 +236,7 @@ conf_dir = "{self.folder}/network"
             "failCgroupV1": False,
             "failSwapOn": False,
             "resolvConf": "",
-            # The disk is the host's, and may be fuller than a kubelet likes.
+            # Disable eviction, because the host's disk may be fuller than the default thresholds allow.
             "evictionHard": {"nodefs.available": "0%", "imagefs.available": "0%", "nodefs.inodesFree": "0%"},
             "imageGCHighThresholdPercent": 100,
         }

@@ -1,4 +1,4 @@
-"""Programs that the suites run on this machine."""
+"""Helpers for running local processes in the deployment tests."""
 
 import contextlib
 import os
@@ -12,7 +12,7 @@ DEADLINE_SECONDS = 180
 
 
 def run(*command, **options):
-    """The output of a command that succeeds."""
+    """Runs a command and returns its output. Raises an error if it fails."""
     done = subprocess.run(command, capture_output=True, text=True, check=False, **options)
     if done.returncode != 0:
         raise AssertionError(f"{command}: {done.stdout}{done.stderr}")
@@ -20,18 +20,18 @@ def run(*command, **options):
 
 
 def eventually(what, condition):
-    """The first value of the condition that is true."""
+    """Polls `condition` until it returns a true value, and returns that value."""
     deadline = time.monotonic() + DEADLINE_SECONDS
     while not (found := condition()):
         if time.monotonic() > deadline:
-            raise AssertionError(f"{what}: not within {DEADLINE_SECONDS} s")
+            raise AssertionError(f"timed out after {DEADLINE_SECONDS} s waiting for: {what}")
         time.sleep(0.1)
     return found
 
 
 @contextlib.contextmanager
 def docker_engine(folder, *options):
-    """A Docker engine with its data in the folder: gives the environment in which `docker` reaches it."""
+    """Starts a Docker engine with its data in `folder`, and yields the environment that `docker` needs to use it."""
     environment = {**os.environ, "DOCKER_HOST": f"unix://{folder}/docker.sock"}
     with open(folder / "engine.log", "w", encoding="utf-8") as log:
         places = {"--data-root": "data", "--exec-root": "exec", "--pidfile": "pid"}
@@ -40,7 +40,7 @@ def docker_engine(folder, *options):
 
     def is_up():
         if engine.poll() is not None:
-            raise AssertionError("dockerd ended, which needs root: " + (folder / "engine.log").read_text())
+            raise AssertionError("dockerd exited (it requires root): " + (folder / "engine.log").read_text())
         asked = subprocess.run(["docker", "info"], env=environment, capture_output=True, check=False)
         return asked.returncode == 0
 
@@ -53,6 +53,6 @@ def docker_engine(folder, *options):
 
 
 def build_image(folder, name, environment):
-    """Builds the image of deploy/Dockerfile.scratch from the program."""
+    """Builds deploy/Dockerfile.scratch with the binary under test."""
     run(ROOT / "deploy/rootfs.sh", PROGRAM, folder)
     run("docker", "build", "-f", ROOT / "deploy/Dockerfile.scratch", "-t", name, folder, env=environment)

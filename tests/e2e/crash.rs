@@ -1,4 +1,4 @@
-//! kill -9 under load: what was acknowledged is stored where it was said, and delivered; repeats are bounded.
+//! Tests that acknowledged events keep their positions and are delivered after `kill -9`, with bounded redelivery.
 
 use std::time::Duration;
 
@@ -15,18 +15,19 @@ const EVENT_TYPE: &str = "test.crash.happened";
 const PRODUCERS: usize = 8;
 const KILLS: usize = 3;
 const ACKS_BETWEEN_KILLS: usize = 400;
-/// The delivery window, which bounds what one crash may repeat.
+/// The delivery window, which limits the redeliveries after one crash.
 const WINDOW: usize = 256;
 const DEADLINE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_acknowledged_is_lost_or_skipped_by_kill_9() -> anyhow::Result<()> {
+async fn kill_9_loses_no_acknowledged_events() -> anyhow::Result<()> {
     let receiver = Receiver::start().await;
     let settings =
         [("FANFARE_DELIVERY__ALLOW_HTTP", "true"), ("FANFARE_DELIVERY__ALLOW_CIDRS", "[\"127.0.0.0/8\"]")];
     let mut node = Node::start(&settings).await?;
     let key = node.key()?;
-    let connect = async |node: &Node| Client::connect(node.address().context("running")?, &key).await;
+    let connect =
+        async |node: &Node| Client::connect(node.address().context("the node is not running")?, &key).await;
     let client = connect(&node).await?;
     let subscription = client.subscribe(EVENT_TYPE, &receiver.url()).await?;
 

@@ -1,5 +1,6 @@
-//! A damaged log: its partition says so and gives nothing, the node serves on, nothing is cut by itself; once the
-//! operator accepts the loss, what is left is readable and delivered, and no offset names another event.
+//! Tests a corrupted log. The partition reports the damage and rejects requests, the node keeps running, and nothing is
+//! truncated automatically. After the operator accepts the loss, the remaining events are readable at their original
+//! offsets and are delivered.
 
 use std::{
     collections::BTreeMap,
@@ -21,11 +22,11 @@ use tonic::{Code, Status};
 
 const EVENT_TYPE: &str = "test.damage.happened";
 const DEADLINE: Duration = Duration::from_secs(30);
-/// Enough for several segments.
+/// Enough events to fill several segments.
 const DELIVERED: u64 = 300;
-/// All of these are in the newest segment, whose damage closes the partition at once.
+/// These events all fit in the newest segment, where damage takes the partition offline at startup.
 const PENDING: u64 = 60;
-/// Enough rounds of the disk follow for the synced end to be recorded behind it.
+/// The pending event to corrupt. Enough syncs follow it that the recorded synced end lies beyond it.
 const DAMAGED_PENDING: u64 = DELIVERED + 10;
 const PADDING_BYTES: usize = 8 << 10;
 
@@ -60,7 +61,7 @@ fn segments(data_dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     segments_with(data_dir, b"event-")
 }
 
-/// Flips a bit in the event of this number.
+/// Flips a bit in the event with the given number.
 fn damage(segments: &[PathBuf], number: u64) -> anyhow::Result<()> {
     damage_after(segments, id(number).as_bytes(), 100)
 }
@@ -80,16 +81,20 @@ fn assert_damaged(answer: Result<impl std::fmt::Debug, Status>, data_dir: &Path)
     let details = String::from_utf8_lossy(status.details()).into_owned();
     assert!(details.contains("PARTITION_DAMAGED") && details.contains("end_offset"), "{details}");
     let told = format!("{} {details}", status.message());
-    assert!(!told.contains(&data_dir.display().to_string()), "tenants are told of files: {told}");
+    assert!(
+        !told.contains(&data_dir.display().to_string()),
+        "the error exposes a file path to the tenant: {told}"
+    );
     assert!(told.contains("events/"), "{told}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_partition_says_so_until_its_loss_is_accepted_and_then_goes_on() -> anyhow::Result<()> {
+async fn damaged_partition_is_offline_until_loss_is_accepted() -> anyhow::Result<()> {
     let receiver = Receiver::start().await;
     let mut node = Node::start(&settings()).await?;
     let (key, data_dir) = (node.key()?, node.directory().to_owned());
-    let connect = async |node: &Node| Client::connect(node.address().context("running")?, &key).await;
+    let connect =
+        async |node: &Node| Client::connect(node.address().context("the node is not running")?, &key).await;
     let client = connect(&node).await?;
     let subscription = client.subscribe(EVENT_TYPE, &receiver.url()).await?;
 
@@ -102,7 +107,7 @@ async fn a_damaged_partition_says_so_until_its_loss_is_accepted_and_then_goes_on
     .await?;
     receiver.fail_with(503);
     acknowledged.extend(publish(&client, DELIVERED..DELIVERED + PENDING).await?);
-    eventually("all of it being counted in the log", DEADLINE, async || {
+    eventually("all events to be counted in the log", DEADLINE, async || {
         let stats = client.stats(&subscription).await?;
         let counted = stats.partitions.iter().any(|partition| partition.frontier >= DELIVERED + PENDING);
         ensure!(counted && stats.pending == PENDING, "{stats:?}");
@@ -124,14 +129,17 @@ async fn a_damaged_partition_says_so_until_its_loss_is_accepted_and_then_goes_on
         &data_dir,
     );
     assert_damaged(client.read_all().await, &data_dir);
-    client.create_type("test.damage.other").await.context("the node serves on")?;
+    client.create_type("test.damage.other").await.context("the node should keep serving")?;
     let refused = accept_loss(&data_dir, &["--yes"])?;
     let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-    ensure!(!refused.status.success() && said.contains("in use"), "a running node is not left alone: {said}");
+    ensure!(
+        !refused.status.success() && said.contains("in use"),
+        "accept-loss should fail while the node is running: {said}"
+    );
     node.kill()?;
     ensure!(
         damaged == files.iter().map(fs::read).collect::<Result<Vec<_>, _>>()?,
-        "something was cut by itself"
+        "the damaged files were modified automatically"
     );
 
     accept(&data_dir, &files)?;
@@ -149,11 +157,11 @@ async fn a_damaged_partition_says_so_until_its_loss_is_accepted_and_then_goes_on
         .into_iter()
         .filter_map(|found| Some((found.position?.offset, found.event?.id)))
         .collect();
-    ensure!(stored == acknowledged, "what is left is not where it was");
+    ensure!(stored == acknowledged, "the remaining events changed their offsets");
     check_deliveries(&client, &receiver, &subscription, &acknowledged).await
 }
 
-/// A look first, which changes nothing; then for real.
+/// Runs `accept-loss` as a dry run, checks that it changed nothing, and then runs it with `--yes`.
 fn accept(data_dir: &Path, files: &[PathBuf]) -> anyhow::Result<()> {
     let damaged = files.iter().map(fs::read).collect::<Result<Vec<_>, _>>()?;
     let foretold = accept_loss(data_dir, &[])?;
@@ -163,12 +171,15 @@ fn accept(data_dir: &Path, files: &[PathBuf]) -> anyhow::Result<()> {
     {
         ensure!(said.contains(words), "{words:?} in {said}");
     }
-    ensure!(damaged == files.iter().map(fs::read).collect::<Result<Vec<_>, _>>()?, "a look changes files");
+    ensure!(
+        damaged == files.iter().map(fs::read).collect::<Result<Vec<_>, _>>()?,
+        "the dry run modified files"
+    );
     let accepted = accept_loss(data_dir, &["--yes"])?;
     ensure!(accepted.status.success(), "{accepted:?}");
     let quarantine = data_dir.join("quarantine");
     let log = files[0].parent().and_then(Path::file_name).context("a log's name")?;
-    ensure!(fs::read_dir(quarantine.join(log))?.count() == 2, "the damaged files are not kept");
+    ensure!(fs::read_dir(quarantine.join(log))?.count() == 2, "the damaged files were not quarantined");
     Ok(())
 }
 
@@ -182,7 +193,7 @@ async fn check_deliveries(
         let stats = client.stats(subscription).await?;
         assert_accounted(&stats);
         ensure!(stats.pending == 0 && stats.matched >= DELIVERED + PENDING + 3, "{stats:?}");
-        // The one that was pending and is lost has an outcome, too.
+        // The lost pending event must also be accounted for.
         ensure!(stats.matched == stats.delivered + 1 && stats.cancelled + stats.expired == 1, "{stats:?}");
         Ok(())
     })

@@ -1,4 +1,4 @@
-//! File descriptors: a start without enough is refused by name, and sinks that hang take nobody else's.
+//! Tests that startup fails clearly with too few file descriptors, and that hanging sinks cannot exhaust them.
 
 use std::{process::Command, time::Duration};
 
@@ -16,7 +16,7 @@ const HANGING_SINKS: usize = 60;
 const SINK_EVENTS: usize = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn start_below_what_the_configuration_needs_is_refused_with_the_numbers() -> anyhow::Result<()> {
+async fn startup_with_low_file_limit_reports_limit_and_remedy() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     found(Command::new(program()?), &directory.path().join("data"), &[])?;
     let refused = Command::new("sh")
@@ -33,7 +33,7 @@ async fn start_below_what_the_configuration_needs_is_refused_with_the_numbers() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sinks_that_hang_take_no_descriptor_of_the_log() -> anyhow::Result<()> {
+async fn hanging_sinks_do_not_exhaust_file_descriptors() -> anyhow::Result<()> {
     let settings = [
         ("FANFARE_DELIVERY__ALLOW_HTTP", "true"),
         ("FANFARE_DELIVERY__ALLOW_CIDRS", "[\"127.0.0.0/8\"]"),
@@ -47,20 +47,20 @@ async fn sinks_that_hang_take_no_descriptor_of_the_log() -> anyhow::Result<()> {
         ("FANFARE_ACTIVITY__RETENTION_BYTES", "64MiB"),
     ];
     let mut node = Node::start_with_open_files(OPEN_FILES, &settings).await?;
-    let client = Client::connect(node.address().expect("running"), &node.key()?).await?;
-    // Connections are taken by the kernel, and nobody answers.
+    let client = Client::connect(node.address().expect("the node should be running"), &node.key()?).await?;
+    // The kernel accepts the connections, but nothing responds.
     let hanging = TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("http://{}/", hanging.local_addr()?);
     for number in 0..HANGING_SINKS {
         client.subscribe(&event_type(number), &url).await?;
     }
     publish_to_all(&client, "before").await?;
-    // Requests of all sinks are under way, or wait; a node that opened all of them would be gone.
+    // Every sink now has requests in flight or waiting. Opening a connection for each would crash the node.
     publish_to_all(&client, "meanwhile").await?;
     node.kill()?;
     node.restart().await?;
-    let client = Client::connect(node.address().expect("running"), &node.key()?).await?;
-    eventually("all that was acknowledged", DEADLINE, async || {
+    let client = Client::connect(node.address().expect("the node should be running"), &node.key()?).await?;
+    eventually("all acknowledged events", DEADLINE, async || {
         let stored = client.read_all().await?.len();
         ensure!(stored == 2 * HANGING_SINKS * SINK_EVENTS, "{stored}");
         Ok(())
@@ -73,7 +73,7 @@ fn event_type(number: usize) -> String {
     format!("test.descriptors.sink-{number}")
 }
 
-/// Events with keys of their own, so that each may be a request of its own.
+/// Publishes events with distinct keys to every sink, so that they can all be delivered concurrently.
 async fn publish_to_all(client: &Client, name: &str) -> anyhow::Result<()> {
     for number in 0..HANGING_SINKS * SINK_EVENTS {
         let id = format!("{name}-{number}");

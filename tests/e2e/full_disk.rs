@@ -1,4 +1,5 @@
-//! A full disk: publishing is refused by name, everything else goes on, and room is all it takes to publish again.
+//! Tests that a full disk rejects publishes with `DISK_FULL`, keeps everything else working, and recovers once space is
+//! freed.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
@@ -17,7 +18,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 const DISK_MEBIBYTES: u32 = 200;
 const FILLER_BYTES: usize = 150 << 20;
 const EVENT_BYTES: usize = 32 << 10;
-/// More than ever fit.
+/// More events than the disk can hold.
 const EVENTS_MAX: usize = 5_000;
 
 async fn publish(client: &Client, number: usize) -> Result<String, Status> {
@@ -27,7 +28,7 @@ async fn publish(client: &Client, number: usize) -> Result<String, Status> {
     Ok(id)
 }
 
-/// Publishes until the disk is full; what was acknowledged until then.
+/// Publishes until the disk is full and returns the acknowledged IDs.
 async fn fill(client: &Client) -> anyhow::Result<BTreeSet<String>> {
     let mut acknowledged = BTreeSet::new();
     for number in 0..EVENTS_MAX {
@@ -52,12 +53,12 @@ async fn check_stored(client: &Client, acknowledged: &BTreeSet<String>) -> anyho
     let stored = client.read_all().await?.into_iter().filter_map(|found| Some(found.event?.id));
     let stored: BTreeSet<String> = stored.collect();
     let lost = acknowledged.difference(&stored).count();
-    ensure!(lost == 0, "{lost} of {} acknowledged events are not there", acknowledged.len());
+    ensure!(lost == 0, "{lost} of {} acknowledged events are missing", acknowledged.len());
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_events_by_name_and_keeps_all_it_took() -> anyhow::Result<()> {
+async fn full_disk_rejects_publishes_and_keeps_acknowledged_events() -> anyhow::Result<()> {
     let disk = Disk::new(DISK_MEBIBYTES)?;
     let filler = disk.path().join("filler");
     fs::write(&filler, vec![1; FILLER_BYTES])?;
@@ -70,7 +71,8 @@ async fn a_full_disk_refuses_events_by_name_and_keeps_all_it_took() -> anyhow::R
     ];
     let mut node = Node::start_on(&disk, &settings).await?;
     let key = node.key()?;
-    let connect = async |node: &Node| Client::connect(node.address().context("running")?, &key).await;
+    let connect =
+        async |node: &Node| Client::connect(node.address().context("the node is not running")?, &key).await;
     let client = connect(&node).await?;
     let subscription = client.subscribe(EVENT_TYPE, &receiver.url()).await?;
 

@@ -1,11 +1,11 @@
-//! Versions of a schema whose comparison has no end, or no bottom: the node refuses them and goes on.
+//! Tests that the node rejects schema versions that are too deep or too expensive to compare, and keeps running.
 
 use std::fs;
 
 use fanfare_tests::node::Node;
 use serde_json::{Map, Value, json};
 
-/// The refusal of `new` as the next version of `old`, if there is one.
+/// Adds `new` as the next version of `old`, and returns the error if it is rejected.
 fn refusal(node: &Node, id: &str, old: &Value, new: &Value) -> anyhow::Result<Option<String>> {
     let file = tempfile::NamedTempFile::new()?;
     let path = &*file.path().to_string_lossy();
@@ -33,7 +33,7 @@ fn alternatives(prefix: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_comparison_that_does_not_end_refuses_its_version_and_nothing_else() -> anyhow::Result<()> {
+async fn schema_version_too_complex_to_compare_is_rejected() -> anyhow::Result<()> {
     let node = Node::start(&[]).await?;
     for (id, old, new) in
         [("Deep", chain("string"), chain("integer")), ("Wide", alternatives("x"), alternatives("y"))]

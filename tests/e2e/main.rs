@@ -1,4 +1,4 @@
-//! Real processes of the release program, driven over the network as their users would.
+//! End-to-end tests that run the release binary and use it over the network.
 //!
 //! `cargo build --release && FANFARE_BINARY=$PWD/target/release/fanfare cargo test -p fanfare-tests --features e2e`
 

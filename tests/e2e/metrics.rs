@@ -1,4 +1,4 @@
-//! Metrics: a scrape has what the documentation lists and nothing else, and what becomes of events shows in it.
+//! Tests that a scrape contains exactly the documented metrics, and that they reflect what happens to events.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,14 +14,14 @@ use fanfare_tests::{
 };
 
 const DOCUMENTATION: &str = include_str!("../../docs/metrics.md");
-/// Metrics that have samples only on a node with peers, or with TLS.
+/// Metrics that have samples only in a cluster or with TLS.
 const WITHOUT_SAMPLES: [&str; 2] =
     ["fanfare_raft_peer_up", "fanfare_tls_certificate_not_after_timestamp_seconds"];
 const DEADLINE: Duration = Duration::from_secs(30);
 const TAKEN: &str = "test.metrics.taken";
 const HELD: &str = "test.metrics.held";
 
-/// Type and labels of a metric.
+/// The type and label names of a metric.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Shape {
     kind: String,
@@ -31,7 +31,7 @@ struct Shape {
 #[derive(Default)]
 struct Scrape {
     shapes: BTreeMap<String, Shape>,
-    /// By the series as it is written.
+    /// Keyed by the series name and labels, exactly as scraped.
     samples: BTreeMap<String, f64>,
 }
 
@@ -44,7 +44,7 @@ impl Scrape {
             if let Some(declared) = line.strip_prefix("# TYPE ") {
                 let (name, kind) = declared.split_once(' ').context("a type")?;
                 let shape = Shape { kind: kind.to_owned(), ..Shape::default() };
-                ensure!(scrape.shapes.insert(name.to_owned(), shape).is_none(), "{name} comes twice");
+                ensure!(scrape.shapes.insert(name.to_owned(), shape).is_none(), "{name} is declared twice");
                 name.clone_into(&mut metric);
                 continue;
             }
@@ -64,7 +64,7 @@ impl Scrape {
     }
 }
 
-/// The metrics of the documentation's table.
+/// Parses the table of metrics in the documentation.
 fn documented() -> BTreeMap<String, Shape> {
     let rows = DOCUMENTATION.lines().filter(|line| line.starts_with("| `fanfare_") && line.contains("` | "));
     let rows = rows.map(|row| row.split('|').map(str::trim).collect::<Vec<_>>());
@@ -79,7 +79,7 @@ fn documented() -> BTreeMap<String, Shape> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_documented_metric_is_scraped_and_follows_the_events() -> anyhow::Result<()> {
+async fn metrics_match_documentation_and_track_events() -> anyhow::Result<()> {
     let settings = [
         ("FANFARE_DELIVERY__ALLOW_HTTP", "true"),
         ("FANFARE_DELIVERY__ALLOW_CIDRS", "[\"127.0.0.0/8\"]"),
@@ -87,8 +87,8 @@ async fn every_documented_metric_is_scraped_and_follows_the_events() -> anyhow::
         ("FANFARE_DELIVERY__RETRY_MAX", "50ms"),
     ];
     let node = Node::start(&settings).await?;
-    let client = Client::connect(node.address().context("running")?, &node.key()?).await?;
-    // One event is refused for good, all others are taken.
+    let client = Client::connect(node.address().context("the node is not running")?, &node.key()?).await?;
+    // The receiver permanently rejects one event and accepts all others.
     let taking = Receiver::start(|request| {
         let is_refused = String::from_utf8_lossy(&request.body).contains("refused");
         answer_with(if is_refused { 400 } else { 200 }, "")
@@ -103,13 +103,13 @@ async fn every_documented_metric_is_scraped_and_follows_the_events() -> anyhow::
     };
     let first = event(TAKEN, "first", "first", &serde_json::json!({}));
     client.publish(first.clone()).await?;
-    // A clone has the same bytes: another event built alike may have its attributes in another order.
+    // Reuse the same value, because a rebuilt event may encode its attributes in a different order.
     ensure!(client.publish(first).await?.duplicate);
     ensure!(publish("test.metrics.unknown", "unknown").await.is_err());
     publish(HELD, "held").await?;
     publish(TAKEN, "refused").await?;
     let published = AtomicU32::new(3);
-    // An event is given up when it was refused again after the delivery of another.
+    // An event is dead-lettered when it is rejected again after another event has been delivered.
     eventually("a dead letter", DEADLINE, async || {
         let number = published.fetch_add(1, Ordering::SeqCst);
         publish(TAKEN, &format!("taken-{number}")).await?;
@@ -130,7 +130,7 @@ async fn every_documented_metric_is_scraped_and_follows_the_events() -> anyhow::
         let labels = documented().remove(metric).context("a documented metric")?.labels;
         shapes.get_mut(metric).context("a scraped metric")?.labels = labels;
     }
-    assert_eq!(shapes, documented(), "scraped, and documented in docs/metrics.md");
+    assert_eq!(shapes, documented(), "the scraped metrics should match docs/metrics.md");
     for (name, Shape { kind, .. }) in &after.shapes {
         let has_samples = after.samples.keys().any(|series| series.starts_with(name));
         ensure!(has_samples != WITHOUT_SAMPLES.contains(&name.as_str()), "samples of {name}, a {kind}");
@@ -147,7 +147,7 @@ async fn every_documented_metric_is_scraped_and_follows_the_events() -> anyhow::
     ] {
         assert_eq!(moved(series)?, 1.0, "{series}");
     }
-    // All but the held event and the refused one.
+    // Everything except the pending event and the rejected one.
     let delivered = published - 2.0;
     assert_eq!(
         moved("fanfare_delivery_attempts_total{sink_kind=\"webhook\",outcome=\"delivered\"}")?,
@@ -165,7 +165,7 @@ async fn every_documented_metric_is_scraped_and_follows_the_events() -> anyhow::
         "fanfare_delivery_attempt_duration_seconds_sum{sink_kind=\"webhook\"}",
         &format!("fanfare_subscription_oldest_pending_age_seconds{{subscription=\"{held}\"}}"),
     ] {
-        ensure!(moved(series)? > 0.0, "{series} has not grown");
+        ensure!(moved(series)? > 0.0, "{series} did not increase");
     }
     for subscription in [&taken, &held] {
         let gap = format!("fanfare_subscription_accounting_gap{{subscription=\"{subscription}\"}}");

@@ -1,7 +1,6 @@
-//! Real payloads, real schemas, real verifiers, a real Python client: see `real_input/account.py`.
+//! Runs `real_input/account.py`, which tests with real payloads, schemas and third-party signature verifiers.
 //!
-//! Installs what it needs (a Python environment, two npm packages) below the build folder, and fails loudly
-//! if it cannot.
+//! The test installs a Python environment and two npm packages in the build directory, and fails if it cannot.
 
 use std::{
     path::{Path, PathBuf},
@@ -13,11 +12,11 @@ use fanfare_tests::node::program;
 
 fn run(command: &mut Command) -> anyhow::Result<()> {
     let status = command.status().with_context(|| format!("start {command:?}"))?;
-    ensure!(status.success(), "{command:?} ended with {status}");
+    ensure!(status.success(), "{command:?} exited with {status}");
     Ok(())
 }
 
-/// A Python with the packages of `requirements.txt`, made once per build folder.
+/// Creates a Python environment from `requirements.txt` if necessary, and returns its interpreter.
 fn python(suite: &Path, tools: &Path) -> anyhow::Result<PathBuf> {
     let (environment, wanted) = (tools.join("python"), suite.join("requirements.txt"));
     let (python, installed) = (environment.join("bin/python"), environment.join("requirements.txt"));
@@ -29,7 +28,7 @@ fn python(suite: &Path, tools: &Path) -> anyhow::Result<PathBuf> {
     Ok(python)
 }
 
-/// The folder of the npm packages of `package.json`, filled once per build folder.
+/// Installs the packages in `package.json` if necessary, and returns the `node_modules` directory.
 fn node_modules(suite: &Path, tools: &Path) -> anyhow::Result<PathBuf> {
     let folder = tools.join("npm");
     let (wanted, installed) = (suite.join("package.json"), folder.join("package.json"));
@@ -47,7 +46,7 @@ fn node_modules(suite: &Path, tools: &Path) -> anyhow::Result<PathBuf> {
 
 #[test]
 fn every_real_payload_is_accounted_for_across_a_kill() -> anyhow::Result<()> {
-    let project = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("tests/ lies in the root")?;
+    let project = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("tests/ has no parent directory")?;
     let suite = project.join("tests/e2e/real_input");
     let program = program()?;
     let tools = Path::new(env!("CARGO_TARGET_TMPDIR")).join("real-input");

@@ -1,4 +1,4 @@
-//! Starting wrongly: each mistake is named, with the way out, and nothing is touched.
+//! Tests that startup errors name the problem and the remedy, and leave the data directory unchanged.
 
 use std::process::{Command, Output};
 
@@ -11,14 +11,14 @@ fn serve(arguments: &[&str]) -> anyhow::Result<Output> {
 
 fn assert_refused(output: &Output, expected: &[&str]) {
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success(), "it started");
+    assert!(!output.status.success(), "the node should not have started");
     for words in expected {
         assert!(said.contains(words), "expected {words:?} in: {said}");
     }
 }
 
 #[tokio::test]
-async fn a_second_process_on_the_same_directory_is_refused() -> anyhow::Result<()> {
+async fn startup_rejects_data_directory_in_use() -> anyhow::Result<()> {
     let node = Node::start(&[]).await?;
     let directory = node.directory().to_str().unwrap();
     let output = serve(&["--listen", "127.0.0.1:0", "--data-dir", directory])?;
@@ -27,7 +27,7 @@ async fn a_second_process_on_the_same_directory_is_refused() -> anyhow::Result<(
 }
 
 #[tokio::test]
-async fn a_port_in_use_is_named() -> anyhow::Result<()> {
+async fn startup_reports_port_in_use() -> anyhow::Result<()> {
     let node = Node::start(&[]).await?;
     let directory = tempfile::tempdir()?;
     found(Command::new(program()?), directory.path(), &[])?;
@@ -38,7 +38,7 @@ async fn a_port_in_use_is_named() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_directory_without_a_node_is_refused_and_left_as_it_is() -> anyhow::Result<()> {
+fn startup_rejects_uninitialized_directory_without_modifying_it() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let directory = folder.path().join("data");
     let path = directory.to_str().unwrap();
@@ -52,7 +52,7 @@ fn a_directory_without_a_node_is_refused_and_left_as_it_is() -> anyhow::Result<(
 }
 
 #[tokio::test]
-async fn fewer_partitions_than_the_node_has_are_refused_with_both_numbers() -> anyhow::Result<()> {
+async fn startup_rejects_reduced_partition_count() -> anyhow::Result<()> {
     let mut node = Node::start(&[("FANFARE_PUBLISH__PARTITIONS", "3")]).await?;
     node.kill()?;
     let output = Command::new(program()?)
@@ -66,7 +66,7 @@ async fn fewer_partitions_than_the_node_has_are_refused_with_both_numbers() -> a
 }
 
 #[test]
-fn a_closed_pipe_ends_dev_in_order_and_leaves_nothing() -> anyhow::Result<()> {
+fn dev_exits_cleanly_when_stdout_closes() -> anyhow::Result<()> {
     let temporary = tempfile::tempdir()?;
     let output = Command::new("sh")
         .args([
@@ -80,12 +80,16 @@ fn a_closed_pipe_ends_dev_in_order_and_leaves_nothing() -> anyhow::Result<()> {
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(said.contains("rc 0") && !said.contains("panicked"), "{said}");
     let left = std::fs::read_dir(temporary.path())?.map(|entry| entry.map(|entry| entry.file_name()));
-    assert_eq!(left.collect::<Result<Vec<_>, _>>()?, ["client"], "the folder of --ephemeral is removed");
+    assert_eq!(
+        left.collect::<Result<Vec<_>, _>>()?,
+        ["client"],
+        "the --ephemeral directory should be removed"
+    );
     Ok(())
 }
 
 #[test]
-fn a_typo_in_the_configuration_is_named_with_its_line() -> anyhow::Result<()> {
+fn startup_reports_configuration_typo_with_line_number() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("fanfare.toml");
     std::fs::write(&file, "[storage]\nretentoin = \"1h\"\n")?;

@@ -1,4 +1,4 @@
-//! Stopping: clients are served while requests to sinks end, and a second signal does not wait for them.
+//! Tests that shutdown keeps serving clients while deliveries drain, and that a second signal skips the drain.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tonic_health::pb::{
 
 const EVENT_TYPE: &str = "test.stop.hung";
 const DEADLINE: Duration = Duration::from_secs(30);
-/// Longer than the test: only the second signal ends the process.
+/// Longer than the test, so that only the second signal can end the process.
 const DRAIN_TIMEOUT: &str = "10m";
 const PUBLISHED: usize = 50;
 
@@ -26,14 +26,14 @@ async fn health(channel: &Channel) -> anyhow::Result<ServingStatus> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stop_serves_clients_while_a_sink_hangs_until_a_second_signal() -> anyhow::Result<()> {
+async fn shutdown_serves_clients_while_draining_until_second_signal() -> anyhow::Result<()> {
     let settings = [
         ("FANFARE_DELIVERY__ALLOW_HTTP", "true"),
         ("FANFARE_DELIVERY__ALLOW_CIDRS", "[\"127.0.0.0/8\"]"),
         ("FANFARE_DELIVERY__DRAIN_TIMEOUT", DRAIN_TIMEOUT),
     ];
     let mut node = Node::start(&settings).await?;
-    let address = node.address().context("running")?.to_owned();
+    let address = node.address().context("the node is not running")?.to_owned();
     let client = Client::connect(&address, &node.key()?).await?;
     let channel = Channel::from_shared(address)?.connect().await?;
     ensure!(health(&channel).await? == ServingStatus::Serving);
@@ -46,7 +46,7 @@ async fn a_stop_serves_clients_while_a_sink_hangs_until_a_second_signal() -> any
     ensure!(node.ask_admin("/readyz").await?.0 == 200);
 
     node.signal("TERM")?;
-    eventually("health checks that send clients away", DEADLINE, async || {
+    eventually("the health check to report NOT_SERVING", DEADLINE, async || {
         ensure!(health(&channel).await? == ServingStatus::NotServing);
         Ok(())
     })
@@ -54,15 +54,15 @@ async fn a_stop_serves_clients_while_a_sink_hangs_until_a_second_signal() -> any
     ensure!(node.ask_admin("/readyz").await? == (503, "the node is stopping\n".to_owned()));
     ensure!(node.ask_admin("/livez").await?.0 == 200);
     for number in 0..PUBLISHED {
-        publish(&format!("meanwhile-{number}")).await.context("publishing goes on")?;
+        publish(&format!("meanwhile-{number}")).await.context("publishing should still work")?;
     }
-    client.create_type("test.stop.other").await.context("control goes on")?;
-    ensure!(client.read_all().await?.len() == PUBLISHED + 1, "reading goes on");
+    client.create_type("control requests should still work").await.context("control goes on")?;
+    ensure!(client.read_all().await?.len() == PUBLISHED + 1, "reading should still work");
 
     node.signal("TERM")?;
     ensure!(node.ended().await?.code() == Some(143));
     node.restart().await?;
-    let client = Client::connect(node.address().context("running")?, &node.key()?).await?;
-    ensure!(client.read_all().await?.len() == PUBLISHED + 1, "something acknowledged is lost");
+    let client = Client::connect(node.address().context("the node is not running")?, &node.key()?).await?;
+    ensure!(client.read_all().await?.len() == PUBLISHED + 1, "an acknowledged event was lost");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! An intact entry of a newer program: its partition fails at every start, and the node serves on.
+//! Tests that a valid log entry from a newer version fails its partition at every startup, but not the node.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -15,10 +15,10 @@ use tonic::Code;
 const EVENT_TYPE: &str = "test.unusable.happened";
 const DEADLINE: Duration = Duration::from_secs(30);
 const SEGMENT_BYTES: u64 = 1 << 20;
-/// No program has entries of this kind yet.
+/// An entry kind that no version uses yet.
 const UNKNOWN_KIND: u8 = 77;
 
-/// Appends an entry of an unknown kind to the log of a stopped node; false if the log has no entry.
+/// Appends an entry of an unknown kind to a stopped node's log. Returns `false` if the log has no events.
 fn append_unknown(data_dir: &Path, name: &str) -> anyhow::Result<bool> {
     let options = StoreOptions {
         segment_bytes: SEGMENT_BYTES,
@@ -30,7 +30,7 @@ fn append_unknown(data_dir: &Path, name: &str) -> anyhow::Result<bool> {
     };
     let files = Arc::new(DiskFileSystem);
     let store = Store::open(&Environment::system(), files, data_dir, options, Box::new(|_| ()))?;
-    let replica = store.log_replica(name).with_context(|| format!("there is a log {name}"))?;
+    let replica = store.log_replica(name).with_context(|| format!("log {name} does not exist"))?;
     let log = store.open_log(name, replica, RollPolicy { segment_bytes: SEGMENT_BYTES, age_ms: u64::MAX })?;
     let bounds = log.bounds();
     let Some(last) = bounds.last.filter(|_| bounds.next_offset > 0) else {
@@ -48,7 +48,7 @@ fn append_unknown(data_dir: &Path, name: &str) -> anyhow::Result<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_entry_of_a_newer_program_fails_its_partition_at_every_start_and_no_other() -> anyhow::Result<()> {
+async fn unknown_entry_kind_fails_only_its_partition_at_every_startup() -> anyhow::Result<()> {
     let mut node = Node::start(&[
         ("FANFARE_PUBLISH__PARTITIONS", "2"),
         ("FANFARE_STORAGE__SEGMENT_BYTES", "1MiB"),
@@ -59,27 +59,27 @@ async fn an_entry_of_a_newer_program_fails_its_partition_at_every_start_and_no_o
     ])
     .await?;
     let (key, data_dir) = (node.key()?, node.directory().to_owned());
-    let client = Client::connect(node.address().context("running")?, &key).await?;
+    let client = Client::connect(node.address().context("the node is not running")?, &key).await?;
     client.create_type(EVENT_TYPE).await?;
     client.publish(event(EVENT_TYPE, "before", "key", &serde_json::json!({}))).await?;
     node.kill()?;
-    // One account has one partition, so one of the two logs has the event.
+    // An account uses a single partition, so exactly one of the two logs has the event.
     let with_events = ["events-0", "events-1"].map(|name| append_unknown(&data_dir, name));
     let with_events: Vec<bool> = with_events.into_iter().collect::<Result<_, _>>()?;
     ensure!(with_events.iter().filter(|has| **has).count() == 1, "{with_events:?}");
 
     for start in 0..2 {
         node.restart().await?;
-        let client = Client::connect(node.address().context("running")?, &key).await?;
-        eventually("the partition refuses events", DEADLINE, async || {
+        let client = Client::connect(node.address().context("the node is not running")?, &key).await?;
+        eventually("the partition to reject events", DEADLINE, async || {
             let refused = client.publish(event(EVENT_TYPE, "after", "key", &serde_json::json!({}))).await;
-            let status = refused.err().context("it is taken")?;
+            let status = refused.err().context("the event was accepted")?;
             ensure!(status.code() == Code::DataLoss, "{status:?}");
             Ok(())
         })
         .await?;
         let other = format!("test.unusable.other-{start}");
-        client.create_type(&other).await.context("the node serves on")?;
+        client.create_type(&other).await.context("the node should keep serving")?;
         node.kill()?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! A cluster with producers and a receiver, and one fault after the other.
+//! A cluster with producers and a receiver, into which faults are injected one at a time.
 
 use std::{
     cell::Cell,
@@ -32,36 +32,36 @@ const SETTINGS: [(&str, &str); 6] = [
 ];
 const DISK_BYTES: u64 = 1 << 30;
 const PRODUCERS: usize = 32;
-/// Between two events of a producer, in milliseconds: some are always under way, and a round fits into memory.
+/// The delay between a producer's requests. It keeps requests in flight while letting a round fit in memory.
 const REST_MS: u64 = 10;
-/// Acknowledged events that prove that publishing goes on.
+/// The number of acknowledgements that shows that publishing works.
 const EVENTS: usize = 100;
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Interval between two looks at the leader while a fault lasts.
+/// How often the leader is polled during a fault.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Three machines, and the events that they are trusted with.
+/// Three machines and their workload.
 pub(crate) struct Cluster {
     pub(crate) machines: Vec<Machine>,
-    /// One for each machine.
+    /// One client per machine.
     pub(crate) clients: Vec<Client>,
     pub(crate) producers: Producers,
     pub(crate) receiver: Receiver,
     pub(crate) subscription: String,
 }
 
-/// The effects of one fault, from its begin until all nodes were whole again.
+/// The effects of one fault, from its injection until all nodes were healthy again.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seen {
-    /// It did what it was meant to do.
+    /// Whether the fault took effect.
     pub(crate) has_bitten: bool,
-    /// Another node led the events' partition after this time; none if none ever did.
+    /// The time until another node led the event partition, if that happened.
     pub(crate) moved: Option<Duration>,
-    /// The longest time without an acknowledgement.
+    /// The longest gap between acknowledgements.
     pub(crate) pause: Duration,
-    /// Attempts to publish that were refused or broken.
+    /// The number of failed publish attempts.
     pub(crate) failures: usize,
-    /// Events acknowledged within 5 s.
+    /// The number of events acknowledged in the first 5 seconds.
     pub(crate) soon: usize,
     pub(crate) time: Duration,
 }
@@ -73,11 +73,13 @@ impl Cluster {
         let key = machines.iter().find_map(|machine| machine.node.key().ok()).context("a first key")?;
         let mut clients = Vec::new();
         for machine in &machines {
-            clients.push(Client::connect(machine.node.address().context("it runs")?, &key).await?);
+            clients.push(
+                Client::connect(machine.node.address().context("the node is not running")?, &key).await?,
+            );
         }
         let rest = Duration::from_millis(number("FANFARE_FAULTS_REST_MS", REST_MS)?);
         let batch = usize::try_from(number("FANFARE_FAULTS_BATCH", 1)?)?;
-        ensure!(batch > 0, "FANFARE_FAULTS_BATCH is at least 1");
+        ensure!(batch > 0, "FANFARE_FAULTS_BATCH must be at least 1");
         let webhook =
             WebhookSink { destination: receiver.url(), batch_events: batch > 1, ..WebhookSink::default() };
         clients[0].create_type(EVENT_TYPE).await?;
@@ -117,12 +119,12 @@ impl Cluster {
         })
     }
 
-    /// Lets so much time pass; events are to go on after it.
+    /// Waits for `time`, then checks that events are being acknowledged.
     pub(crate) async fn go_on(&self, time: Duration) -> anyhow::Result<()> {
         self.producers.go_on(time, EVENTS, DEADLINE).await
     }
 
-    /// Waits until every node is there and every copy whole. The machine that leads the events' partition.
+    /// Waits until every node is up and every replica is a voter. Returns the index of the event partition's leader.
     pub(crate) async fn heal(&self) -> anyhow::Result<usize> {
         eventually("a healthy cluster", DEADLINE, async || {
             let status = self.clients[0].cluster().await?;
@@ -139,20 +141,20 @@ impl Cluster {
         .await
     }
 
-    /// The machine that leads the events' partition.
+    /// Returns the index of the machine that leads the event partition.
     pub(crate) fn leader(&self, status: &GetClusterResponse) -> anyhow::Result<usize> {
         let address = leader_address(status, &self.partition()?)?;
         let machine = self.machines.iter().position(|machine| machine.peer_address() == address);
         machine.context("the leader's machine")
     }
 
-    /// The partition of the events.
+    /// Returns the name of the partition that holds the events.
     pub(crate) fn partition(&self) -> anyhow::Result<String> {
         Ok(format!("events/{}", self.producers.partition().context("an acknowledged event")?))
     }
 }
 
-/// Notes the moment at which `observer` first sees another leader of the partition than the node at `address`.
+/// Records when `observer` first reports a partition leader other than the node at `address`.
 async fn watch_leader(
     observer: &Client,
     partition: &str,

@@ -1,25 +1,25 @@
-//! Networks that lose every packet between some machines, both ways or one way.
+//! Network partitions that drop all packets between some machines, in one or both directions.
 
 use std::time::Duration;
 
 use crate::cluster::Cluster;
 
-/// Events have to go on long before it is mended.
+/// The duration of a network partition. Publishing must resume well before it ends.
 const CUT: Duration = Duration::from_secs(6);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Cut {
-    /// Nothing passes between the target and the others.
+    /// No traffic passes between the target and the other nodes.
     Both,
-    /// The target sends, and hears nobody.
+    /// The target can send but not receive.
     Deaf,
-    /// The target hears, and nobody hears it.
+    /// The target can receive but not send.
     Mute,
-    /// The target and one other do not reach each other; the third reaches both.
+    /// The target and one other node cannot reach each other, but the third node can reach both.
     Chain,
 }
 
-/// Cuts, and mends when events have gone on. It has bitten if packets were dropped.
+/// Partitions the network and restores it after publishing has resumed. Returns `true` if packets were dropped.
 pub(crate) async fn cut(cluster: &mut Cluster, target: usize, cut: Cut) -> anyhow::Result<bool> {
     let others = [(target + 1) % 3, (target + 2) % 3];
     let machines = &cluster.machines;

@@ -1,4 +1,4 @@
-//! Data that is damaged or gone on one machine.
+//! Faults that corrupt or destroy the data on one machine.
 
 use std::{fs, time::Duration};
 
@@ -12,13 +12,13 @@ use fanfare_tests::{
 
 use crate::cluster::Cluster;
 
-/// Begin of the ids of one key's events.
+/// The ID prefix of one key's events.
 const DAMAGED: &[u8] = b"key-0-";
-/// Beyond the number in the id.
+/// The distance from the prefix to the flipped bit, which skips the sequence number in the ID.
 const DISTANCE: usize = 7;
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// A bit flips while the node is down. It has bitten if the node found that out.
+/// Flips a bit while the node is down, and waits until the node quarantines the damaged files.
 pub(crate) async fn flip(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
     let node = &mut cluster.machines[target].node;
     node.kill()?;
@@ -26,28 +26,28 @@ pub(crate) async fn flip(cluster: &mut Cluster, target: usize) -> anyhow::Result
     if quarantine.exists() {
         fs::remove_dir_all(&quarantine)?;
     }
-    // A start looks at the newest segment. Damage in an older one is found by the reads that need it.
+    // Startup checks only the newest segment. Damage in older ones is detected when they are read.
     let segments = segments_with(node.directory(), DAMAGED)?;
     damage_after(&segments[segments.len() - 1..], DAMAGED, DISTANCE)?;
     node.restart().await?;
-    eventually("damaged files that are put away", DEADLINE, async || {
+    eventually("the damaged files to be quarantined", DEADLINE, async || {
         ensure!(quarantine.exists(), "there is no quarantine");
         Ok(true)
     })
     .await
 }
 
-/// The disk is replaced by an empty one, and a new node takes the lost one's place.
+/// Wipes a machine's disk and replaces the lost node with a new one.
 pub(crate) async fn wipe(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
     let lost = lose_disk(cluster, target).await?;
     let other = &cluster.clients[(target + 1) % cluster.clients.len()];
-    // The empty node waits for its place.
+    // The empty node blocks until it is admitted as the replacement.
     let ((), new) = tokio::try_join!(cluster.machines[target].node.restart(), replace(other, lost))?;
     Ok(new != lost)
 }
 
-/// As [`wipe`], and the leader is killed and started again while it fills the new node: no majority is left meanwhile. It has
-/// bitten if the new node lacked a copy then.
+/// Like [`wipe`], but also kills and restarts the leader while the new node catches up, which temporarily loses the
+/// quorum. Returns `true` if the new node had not finished catching up by then.
 pub(crate) async fn wipe_and_kill_leader(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
     let leader = cluster.heal().await?;
     let lost = lose_disk(cluster, target).await?;
@@ -56,7 +56,7 @@ pub(crate) async fn wipe_and_kill_leader(cluster: &mut Cluster, target: usize) -
     let [empty, leader] = cluster.machines.get_disjoint_mut([target, leader])?;
     let interrupted = async {
         let new = replace(other, lost).await?;
-        let lacks_copy = eventually("the new node's first answer", DEADLINE, async || {
+        let lacks_copy = eventually("the new node to be up", DEADLINE, async || {
             let status = other.cluster().await?;
             ensure!(
                 status.nodes.iter().any(|node| node.id == new && node.state() == NodeState::Up),
@@ -74,7 +74,7 @@ pub(crate) async fn wipe_and_kill_leader(cluster: &mut Cluster, target: usize) -
     Ok(lacks_copy)
 }
 
-/// Kills the node, and gives its machine an empty disk. The id of the lost node.
+/// Kills a node, wipes its disk and returns its ID.
 async fn lose_disk(cluster: &mut Cluster, target: usize) -> anyhow::Result<u64> {
     let machine = &mut cluster.machines[target];
     let status = cluster.clients[target].cluster().await?;
@@ -86,7 +86,7 @@ async fn lose_disk(cluster: &mut Cluster, target: usize) -> anyhow::Result<u64> 
     Ok(lost)
 }
 
-/// The id of the node that is expected in the place of `lost`.
+/// Replaces the node `lost` and returns the ID of the new node.
 async fn replace(client: &Client, lost: u64) -> anyhow::Result<u64> {
     eventually("a new node in place of the lost one", DEADLINE, async || {
         Ok(client.replace_node(lost).await?.id)

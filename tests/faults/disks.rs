@@ -1,4 +1,4 @@
-//! Disks that fail syncs, are full, stall, or are slow.
+//! Disk faults: failed syncs, full disks, stalls and slow writes.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use crate::cluster::Cluster;
 const AWAY: Duration = Duration::from_secs(2);
 const FULL: Duration = Duration::from_secs(6);
 const STALLED: Duration = Duration::from_secs(2);
-/// A node gives its disk up after 10 s.
+/// Longer than the 10 seconds after which a node treats its disk as failed.
 const HUNG: Duration = Duration::from_secs(12);
 const SLOW: Duration = Duration::from_secs(6);
-/// Exit code of a node whose disk failed.
+/// The exit code of a node whose disk has failed.
 const DISK_FAILED: i32 = 74;
 
-/// Every write fails. It has bitten if the node stopped for it.
+/// Makes every write fail. Returns `true` if the node exited with a disk failure.
 pub(crate) async fn fail_sync(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
     let machine = &mut cluster.machines[target];
     machine.volume.fail_writes()?;
@@ -30,7 +30,7 @@ pub(crate) async fn fail_sync(cluster: &mut Cluster, target: usize) -> anyhow::R
     Ok(status.code() == Some(DISK_FAILED))
 }
 
-/// There is so much room and no more. It has bitten if the node says so, or has stopped for it.
+/// Fills the disk until `left_bytes` remain. Returns `true` if the node became unready or exited.
 pub(crate) async fn fill(cluster: &mut Cluster, target: usize, left_bytes: u64) -> anyhow::Result<bool> {
     cluster.machines[target].volume.fill(left_bytes)?;
     let went_on = cluster.go_on(FULL).await;
@@ -46,7 +46,7 @@ pub(crate) async fn fill(cluster: &mut Cluster, target: usize, left_bytes: u64) 
     Ok(is_full)
 }
 
-/// The disk takes nothing for 2 s. It has bitten if the node waited for it.
+/// Blocks writes for 2 seconds. Returns `true` if the node was blocked on the disk.
 pub(crate) async fn stall(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
     let Machine { volume, node, .. } = &cluster.machines[target];
     let (.., waited) =
@@ -54,7 +54,7 @@ pub(crate) async fn stall(cluster: &mut Cluster, target: usize) -> anyhow::Resul
     Ok(waited)
 }
 
-/// The disk takes nothing until the node gives it up. It has bitten if the node stopped for it.
+/// Blocks writes until the node treats the disk as failed. Returns `true` if it exited with a disk failure.
 pub(crate) async fn hang(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
     tokio::try_join!(cluster.machines[target].volume.stall(HUNG), cluster.go_on(HUNG))?;
     let node = &mut cluster.machines[target].node;
@@ -63,19 +63,24 @@ pub(crate) async fn hang(cluster: &mut Cluster, target: usize) -> anyhow::Result
     Ok(status.code() == Some(DISK_FAILED))
 }
 
-/// The disk takes every write late. It has bitten if the node waited for it.
+/// Delays every write. Returns `true` if the node was blocked on the disk.
 pub(crate) async fn slow_down(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
     let Machine { volume, node, .. } = &cluster.machines[target];
     let (.., waited) = tokio::try_join!(volume.slow_down(SLOW), cluster.go_on(SLOW), has_waited(node, SLOW))?;
     Ok(waited)
 }
 
-/// True if a thread of the node waits for its disk for 100 ms within `time`: a healthy disk takes less.
+/// Returns `true` if, within `time`, the node is blocked on disk I/O for 100 ms, which is longer than a healthy disk
+/// takes.
 async fn has_waited(node: &Node, time: Duration) -> anyhow::Result<bool> {
     let mut looks = 0;
     let waited = eventually("a wait for the disk", time, || {
         looks = if node.waits_for_disk().unwrap_or_default() { looks + 1 } else { 0 };
-        std::future::ready(if looks > 10 { Ok(()) } else { Err(anyhow::anyhow!("{looks} looks")) })
+        std::future::ready(if looks > 10 {
+            Ok(())
+        } else {
+            Err(anyhow::anyhow!("blocked in {looks} consecutive samples"))
+        })
     });
     Ok(waited.await.is_ok())
 }

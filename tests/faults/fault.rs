@@ -1,4 +1,4 @@
-//! The faults by name, whom they hit, and how long events may stop for them.
+//! The list of faults, with their targets and how long each may interrupt publishing.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::{
     data, disks, power, processes, revocation,
 };
 
-/// The machine that a fault hits, by its part in the events' partition.
+/// The machine that a fault targets, identified by its role in the event partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
     Leader,
@@ -25,7 +25,7 @@ enum Act {
     Cut(Cut),
     LosePower,
     FailSync,
-    /// Leaves so many bytes.
+    /// Fills the disk until this many bytes remain.
     FillDisk(u64),
     StallDisk,
     HangDisk,
@@ -41,7 +41,7 @@ pub(crate) struct Fault {
     pub(crate) name: &'static str,
     pub(crate) target: Target,
     act: Act,
-    /// The longest time without an acknowledgement that is all right.
+    /// The longest expected gap between acknowledgements.
     pub(crate) pause_max: Duration,
 }
 
@@ -49,9 +49,9 @@ const fn fault(name: &'static str, target: Target, act: Act, pause_ms_max: u64) 
     Fault { name, target, act, pause_max: Duration::from_millis(pause_ms_max) }
 }
 
-/// A pause that ends when the nodes are back, not before.
+/// For faults that interrupt publishing until the nodes have restarted.
 const UNTIL_BACK: u64 = 30_000;
-/// Events go on as if nothing had happened; some room for a busy machine.
+/// For faults that should not interrupt publishing, with a margin for a busy machine.
 const NONE: u64 = 1000;
 
 /// Less than the two segments that a node keeps in reserve.
@@ -94,7 +94,7 @@ pub(crate) const FAULTS: &[Fault] = &[
 ];
 
 impl Fault {
-    /// Injects it, and takes it back. True if it did what it was meant to do.
+    /// Injects the fault and then reverts it. Returns `true` if it took effect.
     pub(crate) async fn inject(&self, cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
         match self.act {
             Act::Kill => processes::kill(cluster, target).await,

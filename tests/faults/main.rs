@@ -1,8 +1,12 @@
-//! Three real nodes that lose no acknowledged event while processes, networks, power and disks fail under them.
+//! Checks that a three-node cluster loses no acknowledged events under process, network, power and disk faults.
 //!
-//! Without settings every fault comes once. `FANFARE_FAULTS=60` draws so many, in rounds that begin with a new cluster;
-//! `FANFARE_FAULTS_ONLY=power,cut` takes those whose names have one of the words, `FANFARE_FAULTS_SEED` repeats a draw.
-//! Every run adds to a record of the commit, and prints what all its runs have seen: see docs/faults.md.
+//! By default, every fault is injected once.
+//!
+//! - `FANFARE_FAULTS=60` injects that many random faults, in rounds that each start with a new cluster.
+//! - `FANFARE_FAULTS_ONLY=power,cut` selects the faults whose names contain one of the words.
+//! - `FANFARE_FAULTS_SEED` repeats an earlier random selection.
+//!
+//! Each run appends to a record for the current commit and prints the totals of all its runs. See docs/faults.md.
 
 mod cluster;
 mod cuts;
@@ -32,21 +36,21 @@ use crate::{
     record::{Record, Round},
 };
 
-const NAME: &str = "nothing_acknowledged_is_lost_whatever_fails";
-/// Tells the process of one cluster the numbers of its faults.
+const NAME: &str = "faults_lose_no_acknowledged_events";
+/// The environment variable that passes a round's fault indexes to its child process.
 const CHOSEN: &str = "FANFARE_FAULTS_CHOSEN";
-/// Of a cluster; then all is checked, and a new one begins.
+/// The number of faults per cluster. After that, the results are checked and a new cluster is started.
 const FAULTS_OF_A_ROUND: usize = 25;
-/// The delivery window, which bounds what one fail-over may repeat.
+/// The delivery window, which limits the redeliveries after one failover.
 const WINDOW: usize = 256;
-/// A rolling restart moves the leadership so often.
+/// The maximum number of failovers per fault, which a rolling restart reaches.
 const FAIL_OVERS_OF_A_FAULT: usize = 3;
-/// A fault that hits nothing so often in a row proves nothing.
+/// The test fails if a fault has no effect this many times in a row.
 const TRIES_MAX: usize = 3;
 const DEADLINE: Duration = Duration::from_secs(120);
 
 #[test]
-fn nothing_acknowledged_is_lost_whatever_fails() -> anyhow::Result<()> {
+fn faults_lose_no_acknowledged_events() -> anyhow::Result<()> {
     let record = Record::open()?;
     if is_isolated() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build()?;
@@ -61,18 +65,18 @@ fn nothing_acknowledged_is_lost_whatever_fails() -> anyhow::Result<()> {
         failures.extend(isolate(NAME, &[(CHOSEN, &numbers.join(","))]).err());
     }
     println!("{}", record.report()?);
-    ensure!(failures.is_empty(), "{} clusters failed, the first: {:#}", failures.len(), failures[0]);
+    ensure!(failures.is_empty(), "{} clusters failed; first: {:#}", failures.len(), failures[0]);
     Ok(())
 }
 
-/// Numbers of every fault once, or of as many by chance as were asked for.
+/// Returns the indexes of the faults to inject: each one once, or as many random ones as requested.
 fn plan() -> anyhow::Result<Vec<usize>> {
     let only = env::var("FANFARE_FAULTS_ONLY").unwrap_or_default();
     let is_wanted = |fault: &usize| only.split(',').any(|word| FAULTS[*fault].name.contains(word));
     let wanted: Vec<_> = (0..FAULTS.len()).filter(is_wanted).collect();
-    ensure!(!wanted.is_empty(), "FANFARE_FAULTS_ONLY={only}: no name of a fault has one of the words");
+    ensure!(!wanted.is_empty(), "FANFARE_FAULTS_ONLY={only} matches no fault name");
     let Ok(count) = env::var("FANFARE_FAULTS") else { return Ok(wanted) };
-    let count: usize = count.parse().context("FANFARE_FAULTS is the number of faults")?;
+    let count: usize = count.parse().context("FANFARE_FAULTS must be a number")?;
     let seed = env::var("FANFARE_FAULTS_SEED");
     let seed = seed.map_or_else(|_| Ok(std::process::id().into()), |seed| seed.parse())?;
     println!("FANFARE_FAULTS_SEED={seed}");
@@ -81,13 +85,13 @@ fn plan() -> anyhow::Result<Vec<usize>> {
     (0..count).map(draw).collect()
 }
 
-/// The faults that the starting process has chosen for this one's cluster.
+/// Returns the faults that the parent process chose for this round.
 fn chosen() -> anyhow::Result<Vec<&'static Fault>> {
     let numbers = env::var(CHOSEN)?;
     numbers.split(',').map(|number| FAULTS.get(number.parse::<usize>()?).context("a fault")).collect()
 }
 
-/// Lets a new cluster live through the faults, and judges what became of the events.
+/// Injects the faults into a new cluster, then checks that all events were stored and delivered.
 async fn run(faults: &[&Fault], record: &Record) -> anyhow::Result<()> {
     let mut cluster = Cluster::start().await?;
     let readers = Readers::start(&cluster.clients, &cluster.producers.newest());
@@ -114,21 +118,21 @@ async fn run(faults: &[&Fault], record: &Record) -> anyhow::Result<()> {
     reads?;
     ensure!(
         misplaced.is_empty(),
-        "{} events are wrong in a log, the first: {}",
+        "{} events are duplicated or misplaced; first: {}",
         misplaced.len(),
         misplaced[0]
     );
     delivered?;
-    ensure!(late.is_empty(), "{} events came after later ones, the first: {}", late.len(), late[0]);
+    ensure!(late.is_empty(), "{} events were delivered out of order; first: {}", late.len(), late[0]);
     let repeats_max = faults.len() * FAIL_OVERS_OF_A_FAULT * WINDOW;
-    ensure!(repeats <= repeats_max, "{repeats} events came again, at most {repeats_max} may");
+    ensure!(repeats <= repeats_max, "{repeats} events were redelivered; the limit is {repeats_max}");
     for client in &clients {
         check_settled(client, &subscription, DEADLINE).await?;
     }
     Ok(())
 }
 
-/// Injects the fault until it has bitten.
+/// Injects the fault repeatedly until it takes effect.
 async fn bite(cluster: &mut Cluster, fault: &Fault, record: &Record) -> anyhow::Result<()> {
     for _ in 0..TRIES_MAX {
         let seen = cluster.suffer(fault).await.with_context(|| format!("fault {:?}", fault.name));
@@ -137,5 +141,5 @@ async fn bite(cluster: &mut Cluster, fault: &Fault, record: &Record) -> anyhow::
             return Ok(());
         }
     }
-    bail!("fault {:?} did not bite in {TRIES_MAX} tries", fault.name)
+    bail!("fault {:?} had no effect in {TRIES_MAX} attempts", fault.name)
 }

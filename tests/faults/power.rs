@@ -1,4 +1,4 @@
-//! Machines that lose their power: whatever was not synced is gone.
+//! Power losses, which discard everything that was not synced.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 
 const AWAY: Duration = Duration::from_secs(2);
 
-/// One machine. It has bitten if an unsynced write is gone.
+/// Cuts the power of one machine. Returns `true` if an unsynced write was lost.
 pub(crate) async fn lose(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
     let machine = &mut cluster.machines[target];
     Volume::cut_power(&[(machine.node.pid()?, &machine.volume)])?;
@@ -22,7 +22,7 @@ pub(crate) async fn lose(cluster: &mut Cluster, target: usize) -> anyhow::Result
     Ok(has_lost)
 }
 
-/// All machines at once. It has bitten if each has lost an unsynced write.
+/// Cuts the power of all machines simultaneously. Returns `true` if each lost an unsynced write.
 pub(crate) async fn lose_all(cluster: &mut Cluster) -> anyhow::Result<bool> {
     let processes = cluster.machines.iter().map(|machine| Ok((machine.node.pid()?, &machine.volume)));
     Volume::cut_power(&processes.collect::<anyhow::Result<Vec<_>>>()?)?;

@@ -1,14 +1,14 @@
-//! Processes that are killed, held, and restarted in turn.
+//! Process faults: kills, suspensions and rolling restarts.
 
 use std::time::Duration;
 
 use crate::cluster::Cluster;
 
-/// Longer than the others need to elect a leader.
+/// Longer than the other nodes need to elect a leader.
 const AWAY: Duration = Duration::from_secs(2);
 const HELD: Duration = Duration::from_secs(5);
 
-/// Kill -9. It has bitten if it broke a publish.
+/// Kills and restarts a node. Returns `true` if a publish failed as a result.
 pub(crate) async fn kill(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
     let failures = cluster.producers.failures();
     cluster.machines[target].node.kill()?;
@@ -17,7 +17,7 @@ pub(crate) async fn kill(cluster: &mut Cluster, target: usize) -> anyhow::Result
     Ok(cluster.producers.failures() > failures)
 }
 
-/// SIGSTOP, and SIGCONT when the others have gone on: the node wakes with all that it believed before.
+/// Suspends a node with SIGSTOP until the others have moved on, so that it resumes with stale state.
 pub(crate) async fn stop(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
     let failures = cluster.producers.failures();
     cluster.machines[target].node.signal("STOP")?;
@@ -27,7 +27,7 @@ pub(crate) async fn stop(cluster: &mut Cluster, target: usize) -> anyhow::Result
     Ok(cluster.producers.failures() > failures)
 }
 
-/// SIGTERM and a new start, one node after the other.
+/// Restarts the nodes one at a time with SIGTERM.
 pub(crate) async fn restart_in_turn(cluster: &mut Cluster) -> anyhow::Result<bool> {
     let mut codes = Vec::new();
     for target in 0..cluster.machines.len() {
@@ -38,7 +38,7 @@ pub(crate) async fn restart_in_turn(cluster: &mut Cluster) -> anyhow::Result<boo
     Ok(codes.iter().all(|code| *code == Some(0)))
 }
 
-/// Kill -9 and a new start, one node after the other, as soon as the last one says that it is ready.
+/// Kills and restarts the nodes one at a time, moving on as soon as each reports that it is ready.
 pub(crate) async fn kill_in_turn(cluster: &mut Cluster) -> anyhow::Result<bool> {
     let failures = cluster.producers.failures();
     for machine in &mut cluster.machines {

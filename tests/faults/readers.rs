@@ -1,5 +1,5 @@
-//! A reader at each node follows the end of the log while faults come: a node shows an acknowledged event, or says that it
-//! cannot answer.
+//! Reads the newest acknowledged event from every node during faults. A node must either return the event or be
+//! unavailable.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use tokio::{
 use tonic::Code;
 
 const INTERVAL: Duration = Duration::from_millis(100);
-/// A reader gives up a node that hangs after this.
+/// The timeout for each read.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// They end with the producers.
+/// One reader per node. The readers stop when the producers finish.
 pub(crate) struct Readers(JoinSet<anyhow::Result<usize>>);
 
 impl Readers {
@@ -24,7 +24,7 @@ impl Readers {
         Self(clients.iter().map(|client| follow(client.clone(), newest.clone())).collect())
     }
 
-    /// The number of reads that found their event. Fails if one did not, or if a node never answered.
+    /// Returns the number of successful reads. Fails if a read missed its event or a node never responded.
     pub(crate) async fn finish(self) -> anyhow::Result<usize> {
         self.0.join_all().await.into_iter().sum()
     }
@@ -41,16 +41,16 @@ async fn follow(client: Client, mut newest: watch::Receiver<Newest>) -> anyhow::
                     stored.position == Some(position)
                         && stored.event.as_ref().is_some_and(|event| event.id == id)
                 });
-                ensure!(is_there, "{id} was acknowledged at {position:?}, and a node shows {stored:?}");
+                ensure!(is_there, "{id} was acknowledged at {position:?}, but a node returned {stored:?}");
                 found += 1;
             }
             Ok(Err(status)) if status.code() == Code::OutOfRange => {
-                bail!("{id} was acknowledged at {position:?}, and a node lacks it: {status}")
+                bail!("{id} was acknowledged at {position:?}, but a node does not have it: {status}")
             }
             Ok(Err(_)) | Err(_) => {}
         }
         pace.tick().await;
     }
-    ensure!(found > 0, "a node answered no read");
+    ensure!(found > 0, "a node did not respond to any read");
     Ok(found)
 }

@@ -1,4 +1,4 @@
-//! The record of a commit: a line for each fault and each round, whichever run it was in, and their sums.
+//! Records every fault and round for the current commit, across runs, and reports the totals.
 
 use std::{
     collections::BTreeMap,
@@ -18,26 +18,26 @@ use crate::{
     fault::{FAULTS, Fault},
 };
 
-/// A file of JSON lines that runs add to.
+/// A JSON Lines file that each run appends to.
 pub(crate) struct Record {
     path: PathBuf,
 }
 
-/// The judgement of one cluster's events.
+/// The results of checking one cluster's events.
 pub(crate) struct Round {
     pub(crate) acknowledged: usize,
-    /// Not stored once where they were acknowledged, in the logs as each node shows them.
+    /// The number of events that were duplicated or not at their acknowledged position, summed over all nodes.
     pub(crate) misplaced: usize,
     pub(crate) is_delivered: bool,
-    /// Delivered after a later event of their key.
+    /// The number of events that were delivered after a later event of the same key.
     pub(crate) late: usize,
     pub(crate) repeats: usize,
-    /// Reads of the newest event that found it; none if one did not.
+    /// The number of successful reads of the newest event, or `None` if a reader failed.
     pub(crate) reads: Option<usize>,
 }
 
 impl Record {
-    /// The one that `FANFARE_FAULTS_RECORD` names, or that of the commit that is checked out.
+    /// Opens the file in `FANFARE_FAULTS_RECORD`, or by default the one for the current commit.
     pub(crate) fn open() -> anyhow::Result<Self> {
         if let Some(path) = env::var_os("FANFARE_FAULTS_RECORD") {
             return Ok(Self { path: path.into() });
@@ -83,9 +83,9 @@ impl Record {
         Ok(writeln!(file, "{line}")?)
     }
 
-    /// The sums over all runs.
+    /// Returns the totals over all runs and writes them to `faults.txt`.
     pub(crate) fn report(&self) -> anyhow::Result<String> {
-        // Without one, no cluster has got as far as a fault.
+        // The file does not exist if no cluster got as far as its first fault.
         let text = if self.path.exists() { fs::read_to_string(&self.path)? } else { String::new() };
         let lines = text.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
         let (mut faults, mut rounds) = (BTreeMap::<&str, Vec<&Value>>::new(), Vec::new());
@@ -100,13 +100,13 @@ impl Record {
             self.path.display(),
             "fault",
             "times",
-            "bitten",
+            "effect",
             "moved",
             "after max",
             "pause p50",
             "pause max",
             "over max",
-            "refusals",
+            "failures",
             "errors"
         );
         for fault in FAULTS {

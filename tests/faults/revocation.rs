@@ -1,4 +1,4 @@
-//! A key that is revoked where one node does not hear of it, although that node can still commit events.
+//! Revokes an API key while one node is cut off from the catalog leader but can still commit events.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::cluster::Cluster;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Cuts one node off from the catalog's leader; the third node leads the events. It has bitten if packets were dropped.
+/// Cuts one node off from the catalog leader while the third node leads the event partition. Returns `true` if packets
+/// were dropped.
 pub(crate) async fn revoke_behind_cut(cluster: &mut Cluster) -> anyhow::Result<bool> {
     let status = cluster.clients[0].cluster().await?;
     let node = |machine: usize| {
@@ -24,7 +25,7 @@ pub(crate) async fn revoke_behind_cut(cluster: &mut Cluster) -> anyhow::Result<b
     let leader = leader.context("the catalog's leader")?;
     let (between, behind) = ((leader + 1) % 3, (leader + 2) % 3);
     let (operator, chosen) = (&cluster.clients[between], node(between).context("a member")?.id);
-    eventually("the node between leads", DEADLINE, async || {
+    eventually("the middle node to become leader", DEADLINE, async || {
         anyhow::Ok(operator.transfer_leadership(&cluster.partition()?, chosen).await?)
     })
     .await?;
@@ -33,8 +34,11 @@ pub(crate) async fn revoke_behind_cut(cluster: &mut Cluster) -> anyhow::Result<b
     let mut keys = operator.library().api_keys();
     let made = keys.create_api_key(CreateApiKeyRequest { api_key, ..Default::default() }).await?.into_inner();
     let id = made.api_key.context("the key")?.id;
-    let holder =
-        Client::connect(cluster.machines[behind].node.address().context("it runs")?, &made.secret).await?;
+    let holder = Client::connect(
+        cluster.machines[behind].node.address().context("the node is not running")?,
+        &made.secret,
+    )
+    .await?;
     holder.create_type(&id).await?;
     let event = event(&id, &id, &id, &serde_json::json!({}));
     holder.publish(event.clone()).await?;
@@ -45,8 +49,8 @@ pub(crate) async fn revoke_behind_cut(cluster: &mut Cluster) -> anyhow::Result<b
     cluster.machines[leader].ignore(&cluster.machines[behind])?;
     keys.revoke_api_key(RevokeApiKeyRequest { id, ..Default::default() }).await?;
     let ended = timeout(DEADLINE, async { while let Ok(Some(_)) = read.message().await {} });
-    ended.await.context("a revoked key goes on reading")?;
-    let refused = holder.publish(event).await.err().context("a revoked key goes on publishing")?;
+    ended.await.context("a revoked key can still read")?;
+    let refused = holder.publish(event).await.err().context("a revoked key can still publish")?;
     ensure!(matches!(refused.code(), Code::Unavailable | Code::Unauthenticated), "{refused}");
     Ok(cluster.machines[behind].hear_all()? + cluster.machines[leader].hear_all()? > 0)
 }

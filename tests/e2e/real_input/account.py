@@ -1,6 +1,6 @@
-"""Publishes GitHub's real webhook payloads against GitHub's real JSON Schemas, delivers all of them to a webhook
-receiver whose signatures are checked by verifiers that others wrote and to Kinesis as served by moto, kills the
-broker in the middle, and accounts for every event.
+"""Publishes real GitHub webhook payloads against GitHub's JSON Schemas, kills the node partway through, and accounts
+for every event. Events are delivered to a webhook receiver that checks signatures with third-party libraries, and to
+Kinesis as emulated by moto.
 
 Usage: account.py PROGRAM PROTO_FOLDER NODE_MODULES WORK_FOLDER
 """
@@ -42,12 +42,12 @@ def generate_stubs():
     arguments.append(f"-I{pathlib.Path(grpc_tools.__file__).parent / '_proto'}")
     assert protoc.main(arguments + files) == 0, "the protocol does not compile for Python"
     sys.path.insert(0, str(folder))
-    # CloudEvents' package is called io, as a module of Python's own: give that one a folder to look further in.
+    # The CloudEvents package is named `io`, like the standard module. Extend that module's search path to include it.
     io.__path__ = [str(folder / "io")]
 
 
 class Node:
-    """The broker's process and its directory."""
+    """A node process and its data directory."""
 
     def __init__(self, environment):
         self.directory = WORK / "data"
@@ -70,7 +70,7 @@ class Node:
                 self.address = json.loads(line)["fields"]["grpc"]
                 threading.Thread(target=lambda: [None for _ in self.process.stderr], daemon=True).start()
                 return
-        raise SystemExit("the broker did not start:\n" + "".join(log))
+        raise SystemExit("the node did not start:\n" + "".join(log))
 
     def kill(self):
         self.process.send_signal(signal.SIGKILL)
@@ -83,7 +83,7 @@ class Node:
 
 
 class Receiver(http.server.BaseHTTPRequestHandler):
-    """Takes events only if both signatures hold."""
+    """Accepts an event only if both of its signatures are valid."""
 
     protocol_version = "HTTP/1.1"
     webhook = None
@@ -125,8 +125,9 @@ def start_receiver():
 
 
 def write_one_record_at_a_time():
-    """Moto answers requests in threads, and its shards lose records that two threads put at once: each takes the
-    same sequence number, and the later record replaces the earlier one."""
+    """Serializes writes to moto's shards. Moto handles requests in threads, and two concurrent writes can get the
+    same sequence number, in which case one record overwrites the other.
+    """
     from moto.kinesis.models import Shard
 
     put_record, turn = Shard.put_record, threading.Lock()
@@ -163,7 +164,7 @@ def check_role_assumed():
 
 
 def check_reflection(channel):
-    """A client without our files learns the API from the node, imports included."""
+    """Checks that a client can discover the API, including its imports, through reflection alone."""
     from google.protobuf.descriptor_pool import DescriptorPool
     from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
@@ -212,7 +213,7 @@ def eventually(what, look):
 
 
 def schemas():
-    """One self-contained document per event type, cut out of the published one."""
+    """Splits the published schema into one self-contained document per event type."""
     whole = json.loads((MODULES / "@octokit/webhooks-schemas/schema.json").read_text())
     definitions = whole["definitions"]
 
@@ -248,7 +249,9 @@ def payloads():
 
 
 def subscribe(node, documents, hook, kinesis):
-    """Registers every schema and type, both sinks and their subscriptions; gives ids and the signing secret."""
+    """Creates every schema and type, both sinks and their subscriptions. Returns the subscription IDs and the
+    signing secret.
+    """
     from fanfare.v1 import event_type_pb2, event_type_pb2_grpc, schema_pb2, schema_pb2_grpc
     from fanfare.v1 import sink_pb2, sink_pb2_grpc, subscription_pb2, subscription_pb2_grpc
 
@@ -294,8 +297,9 @@ def cloud_event(identifier, name, payload):
 
 
 def publish_all(node, events, invalid):
-    """Publishes in batches, each event until it is acknowledged, and kills the broker on the way. Gives the
-    positions. Events of `invalid` must be refused, each alone."""
+    """Publishes the events in batches until all are acknowledged, kills the node partway through, and returns their
+    positions. Events in `invalid` must be rejected without affecting the rest of their batch.
+    """
     from fanfare.v1 import publisher_pb2, publisher_pb2_grpc
 
     positions, waiting, killed = {}, list(events), False
@@ -315,15 +319,15 @@ def publish_all(node, events, invalid):
         answer = stub.PublishBatch(publisher_pb2.PublishBatchRequest(events=batch), metadata=node.metadata, timeout=30)
         for event, result in zip(batch, answer.results, strict=True):
             if event.id in invalid:
-                assert "SCHEMA_VIOLATION" in str(result.error), f"{event.id} was not refused: {result}"
-                assert "violates its schema at" in result.error.message, f"the refusal names no pointer: {result}"
+                assert "SCHEMA_VIOLATION" in str(result.error), f"{event.id} was not rejected: {result}"
+                assert "violates its schema at" in result.error.message, f"the error has no JSON pointer: {result}"
                 continue
             if any(detail.type_url.endswith("RetryInfo") for detail in result.error.details):
                 waiting.append(event)
                 continue
             assert not result.HasField("error"), f"{event.type} {event.id}: {result.error}"
             positions[event.id] = (result.position.partition, result.position.offset)
-    assert killed, "the broker was never killed: too few events"
+    assert killed, "too few events to trigger the kill"
     return positions
 
 
@@ -383,7 +387,7 @@ def account_for_everything(node, client, endpoint, arn):
         if name in documents
     ]
     events = {identifier: cloud_event(identifier, name, payload) for identifier, name, payload in sources}
-    # Some published examples do not satisfy the published schemas: another validator says which.
+    # Some published examples violate the published schemas. Use an independent validator to find them.
     formats = Draft7Validator.FORMAT_CHECKER
     validators = {name: Draft7Validator(document, format_checker=formats) for name, document in documents.items()}
     invalid = {identifier for identifier, name, payload in sources if not validators[name].is_valid(payload)}
@@ -397,7 +401,7 @@ def account_for_everything(node, client, endpoint, arn):
     check_same_events("webhook", Receiver.delivered, events)
     for identifier, name, payload in sources:
         received = Receiver.bodies[identifier]
-        assert received["data"] == payload, f"{identifier} was changed on its way"
+        assert received["data"] == payload, f"{identifier} was modified in transit"
         assert received["dataschema"] == f"urn:fanfare:schema:GitHub.{name}:1", received["dataschema"]
     in_kinesis, by_key = read_kinesis(client)
     check_same_events("Kinesis", in_kinesis, events)
@@ -409,7 +413,7 @@ def account_for_everything(node, client, endpoint, arn):
         repeats = sum(counts.values()) - len(counts)
         assert repeats <= WINDOW, f"{repeats} repeats at the {sink} after one kill"
         print(f"{sink}: {len(counts)} events of {len(documents)} types, {repeats} repeated by the kill")
-    print(f"refused by their schema, as another validator says: {len(invalid)}")
+    print(f"rejected by their schema, in agreement with the independent validator: {len(invalid)}")
 
 
 if __name__ == "__main__":
