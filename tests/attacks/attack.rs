@@ -40,8 +40,8 @@ const TYPES: usize = 17;
 const LARGE_BYTES: usize = 1 << 20;
 /// The HTTP/2 connection preface. It is sent directly because a client library connection would cost the attacker more
 /// than it costs the node.
-const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-const CONNECTIONS_AT_ONCE: usize = 8;
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+const CONNECTIONS_PER_ATTEMPT: usize = 8;
 const BATCH_EVENTS: usize = 200;
 const BACKLOG_EVENTS: usize = 1_000_000;
 /// The account's rate limit, which is a tenth of what [`Attack::OverRate`] sends.
@@ -86,7 +86,7 @@ pub(crate) enum Attack {
     /// Sinks whose host name does not resolve.
     UnknownNames,
     /// Selector changes that are rejected because the backlog still needs too many earlier selectors.
-    RefusedChanges,
+    RejectedChanges,
     /// Thousands of events per second that a sink rejects.
     DeadLetters,
     /// Events that protobuf decoders reject, published to the bystander's own account.
@@ -104,7 +104,7 @@ impl Attack {
         Self::Copies,
         Self::Connections,
         Self::HangingSinks,
-        Self::RefusedChanges,
+        Self::RejectedChanges,
         Self::Lists,
         Self::Errors,
         Self::Names,
@@ -138,7 +138,7 @@ impl Attack {
         Duration::from_millis(match self {
             Self::Changes => 1,
             Self::Connections | Self::Streams => 2,
-            Self::References | Self::RefusedChanges | Self::Unreadable | Self::OverRate => 20,
+            Self::References | Self::RejectedChanges | Self::Unreadable | Self::OverRate => 20,
             Self::DeadLetters => 50,
             // Each event fans out to all sinks.
             Self::HangingSinks | Self::UnknownNames => 500,
@@ -149,7 +149,7 @@ impl Attack {
     /// Returns the maximum number of requests that are in flight or holding a resource open.
     fn in_flight_max(self) -> usize {
         match self {
-            Self::Connections => 600 / CONNECTIONS_AT_ONCE,
+            Self::Connections => 600 / CONNECTIONS_PER_ATTEMPT,
             Self::Streams => 1_250,
             _ => 16,
         }
@@ -205,7 +205,7 @@ impl Attacker {
             };
             subscription = client.subscribe_webhook(EVENT_TYPE, webhook).await?;
         }
-        if attack == Attack::RefusedChanges && content == Content::Hostile {
+        if attack == Attack::RejectedChanges && content == Content::Hostile {
             client.pause(&subscription).await?;
         }
         if attack == Attack::Backlog && content == Content::Hostile {
@@ -225,11 +225,11 @@ impl Attacker {
             return;
         }
         let attacker = Arc::new(self);
-        let mut pace = interval(attacker.attack.interval());
-        pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = interval(attacker.attack.interval());
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut requests = JoinSet::new();
         for number in 0.. {
-            pace.tick().await;
+            ticker.tick().await;
             while requests.try_join_next().is_some() {}
             if requests.len() < attacker.attack.in_flight_max() {
                 let attacker = attacker.clone();
@@ -249,7 +249,7 @@ impl Attacker {
                 self.validate(client, number).await
             }
             Attack::Connections => {
-                let greeted = (0..CONNECTIONS_AT_ONCE).map(|_| self.greet());
+                let greeted = (0..CONNECTIONS_PER_ATTEMPT).map(|_| self.greet());
                 let streams = try_join_all(greeted).await?;
                 if is_hostile {
                     let closed = streams.into_iter().map(|mut stream| async move {
@@ -298,7 +298,7 @@ impl Attacker {
             Attack::HangingSinks | Attack::UnknownNames => {
                 publish(client, EVENT_TYPE, number, &json!({})).await
             }
-            Attack::RefusedChanges => {
+            Attack::RejectedChanges => {
                 let name = type_of(number % TYPES);
                 let subscription = Subscription {
                     id: self.subscription.clone(),
@@ -316,7 +316,7 @@ impl Attacker {
     /// Opens an unauthenticated connection and waits until the node responds on it.
     async fn greet(&self) -> anyhow::Result<TcpStream> {
         let mut stream = TcpStream::connect(self.address.trim_start_matches("http://")).await?;
-        stream.write_all(GREETING).await?;
+        stream.write_all(PREFACE).await?;
         stream.read_u8().await?;
         Ok(stream)
     }

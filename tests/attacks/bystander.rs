@@ -76,9 +76,9 @@ impl Bystander {
     /// Publishes events and returns each one with its scheduled time and acknowledgement latency.
     async fn publish(&self, seconds: u32) -> anyhow::Result<Vec<(EventName, Duration, Duration)>> {
         let mut published = Vec::new();
-        let mut pace = interval(Duration::from_secs(1) / EVENTS_PER_SECOND);
+        let mut ticker = interval(Duration::from_secs(1) / EVENTS_PER_SECOND);
         for number in 0..seconds * EVENTS_PER_SECOND {
-            let due = pace.tick().await;
+            let due = ticker.tick().await;
             let name = EventName { key: number % KEYS, number };
             let event = event(
                 EVENT_TYPE,
@@ -95,9 +95,9 @@ impl Bystander {
 
     async fn control(&self, seconds: u32) -> anyhow::Result<Vec<Duration>> {
         let mut latencies = Vec::new();
-        let mut pace = interval(Duration::from_secs(1) / CONTROL_CALLS_PER_SECOND);
+        let mut ticker = interval(Duration::from_secs(1) / CONTROL_CALLS_PER_SECOND);
         for number in 0..seconds * CONTROL_CALLS_PER_SECOND {
-            let due: Instant = pace.tick().await;
+            let due: Instant = ticker.tick().await;
             let calls = async {
                 let client = Client::connect(&self.address, &self.key).await?;
                 let subscription = client.create_subscription(EVENT_TYPE, &self.sink).await?;

@@ -123,8 +123,9 @@ async fn run_on(node: &mut Node, attack: Attack, content: Content) -> anyhow::Re
         let mut accounts = Client::connect(&address, &node.key()?).await?.library().accounts();
         accounts.update_account_limits(UpdateAccountLimitsRequest { limits, ..Default::default() }).await?;
     }
-    let receivers =
-        Arc::new(Receivers::start(0, [Behaviour::TakesAll, Behaviour::TakesAll, Behaviour::Rejects]).await?);
+    let receivers = Arc::new(
+        Receivers::start(0, [Behaviour::AcceptsAll, Behaviour::AcceptsAll, Behaviour::Rejects]).await?,
+    );
     let bystander = Bystander::prepare(&address, &node.key()?, receivers.clone()).await?;
     let mut clients = Vec::new();
     for _ in 0..CONNECTIONS {

@@ -29,7 +29,7 @@ use crate::{
     plan::{ACCOUNTS, BEHAVIOURS, EVENT_TYPE, Plan, SETTINGS, STOPS},
     producer::{Producer, Published},
     stops::{Stopped, Stops},
-    verdict::{Judged, Verdict},
+    verdict::{FinalState, Verdict},
 };
 
 /// The timeout for each wait. It is long because the receivers never stop misbehaving.
@@ -56,7 +56,7 @@ async fn events_arrive_in_order_despite_bad_receivers_and_kills() -> anyhow::Res
 }
 
 async fn run(plan: &Plan) -> anyhow::Result<()> {
-    let behaviours = (0..ACCOUNTS).flat_map(|_| BEHAVIOURS).chain([Behaviour::TakesAll; STOPS]);
+    let behaviours = (0..ACCOUNTS).flat_map(|_| BEHAVIOURS).chain([Behaviour::AcceptsAll; STOPS]);
     let receivers = Arc::new(Receivers::start(plan.seed, behaviours).await?);
     let mut node = Node::start(&SETTINGS).await?;
     let accounts = create_accounts(&node, &receivers).await?;
@@ -80,11 +80,11 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
         producers.spawn(producer.run(stopped.clone()));
     }
     let polls = async {
-        let (mut polls, mut pace) = (0, interval(POLL_INTERVAL));
-        pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut polls, mut ticker) = (0, interval(POLL_INTERVAL));
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !*stopped.borrow() {
             for (account, subscription) in subscriptions(&accounts) {
-                pace.tick().await;
+                ticker.tick().await;
                 // Ignore errors, because the node may be down.
                 if let Ok(stats) = account.client().stats(subscription).await {
                     assert_accounted(&stats);
@@ -95,9 +95,9 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
         anyhow::Ok(polls)
     };
     let lives = async {
-        kill_again_and_again(plan, &mut node, &accounts, &receivers).await?;
+        kill_repeatedly(plan, &mut node, &accounts, &receivers).await?;
         reach(&accounts, plan.events * ACCOUNTS).await?;
-        wait_for_refused(plan, &accounts).await
+        wait_for_dead_letters(plan, &accounts).await
     };
     let events = async {
         let (silences, ()) = tokio::try_join!(stops.run(to_stop), lives)?;
@@ -118,14 +118,14 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
     let mut verdict = Verdict::default();
     for (receiver, (account, subscription)) in subscriptions(&accounts).enumerate() {
         let client = account.client();
-        let judged = Judged {
+        let final_state = FinalState {
             behaviour: BEHAVIOURS[receiver % BEHAVIOURS.len()],
             ledger: receivers.ledger(receiver),
             stats: client.stats(subscription).await?,
-            letters: client.dead_letters(subscription).await?,
+            dead_letters: client.dead_letters(subscription).await?,
         };
-        let place = || format!("{:?} of account {}", judged.behaviour, receiver / BEHAVIOURS.len());
-        verdict.add(&judged, &account.published).with_context(place)?;
+        let place = || format!("{:?} of account {}", final_state.behaviour, receiver / BEHAVIOURS.len());
+        verdict.add(&final_state, &account.published).with_context(place)?;
     }
     verdict.report(&format!(
         "{plan}: {polls} polls had consistent counters, {} paused subscriptions received nothing",
@@ -167,8 +167,8 @@ async fn create_accounts(node: &Node, receivers: &Receivers) -> anyhow::Result<V
         for behaviour in BEHAVIOURS {
             let webhook = WebhookSink {
                 destination: receivers.url(accounts.len() * BEHAVIOURS.len() + subscriptions.len()),
-                batch_events: behaviour == Behaviour::TakesBatches,
-                batch_events_max: if behaviour == Behaviour::TakesBatches { 50 } else { 0 },
+                batch_events: behaviour == Behaviour::AcceptsBatches,
+                batch_events_max: if behaviour == Behaviour::AcceptsBatches { 50 } else { 0 },
                 ..WebhookSink::default()
             };
             let delivery = DeliverySettings { timeout: Some(SINK_TIMEOUT.try_into()?), ..Default::default() };
@@ -196,7 +196,7 @@ async fn connect(node: &Node, key: &str) -> anyhow::Result<Client> {
     Client::connect(node.address().context("the node is not running")?, key).await
 }
 
-async fn kill_again_and_again(
+async fn kill_repeatedly(
     plan: &Plan,
     node: &mut Node,
     accounts: &[Account],
@@ -232,14 +232,14 @@ async fn reach(accounts: &[Account], events: usize) -> anyhow::Result<()> {
 
 /// Waits until all rejected events are dead-lettered. Publishing must continue meanwhile, because a rejection becomes
 /// final only after the receiver has accepted another event.
-async fn wait_for_refused(plan: &Plan, accounts: &[Account]) -> anyhow::Result<()> {
+async fn wait_for_dead_letters(plan: &Plan, accounts: &[Account]) -> anyhow::Result<()> {
     let rejects =
         BEHAVIOURS.iter().position(|behaviour| *behaviour == Behaviour::Rejects).context("listed")?;
     for account in accounts {
         eventually("all rejected events to be dead-lettered", DEADLINE, async || {
             let published = account.published.count();
             ensure!(published >= plan.events, "{published} of {} are published", plan.events);
-            let refused = account.published.refused_by(BEHAVIOURS[rejects]) as u64;
+            let refused = account.published.rejected_by(BEHAVIOURS[rejects]) as u64;
             let stats = account.client().stats(&account.subscriptions[rejects]).await?;
             ensure!(stats.dead_lettered == refused, "{refused} were rejected: {stats:?}");
             Ok(())

@@ -9,15 +9,15 @@ pub(crate) const EVENT_TYPE: &str = "test.chaos.happened";
 pub(crate) const ACCOUNTS: usize = 3;
 /// The receivers that each account delivers to.
 pub(crate) const BEHAVIOURS: [Behaviour; 11] = [
-    Behaviour::TakesAll,
+    Behaviour::AcceptsAll,
     Behaviour::Slow,
-    Behaviour::AnswersAtLength,
+    Behaviour::LargeResponse,
     Behaviour::Unavailable,
     Behaviour::Hangs,
     Behaviour::Drips,
     Behaviour::Resets,
     Behaviour::Lies,
-    Behaviour::TakesBatches,
+    Behaviour::AcceptsBatches,
     Behaviour::Throttles { per_second: 200 },
     Behaviour::Rejects,
 ];

@@ -32,7 +32,7 @@ const TRICKLE_PERCENT: u64 = 3;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for an acknowledgement, which allows for a restart.
 const ACK_DEADLINE: Duration = Duration::from_secs(60);
-const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The acknowledged events of one account.
 #[derive(Default)]
@@ -67,8 +67,8 @@ impl Published {
     }
 
     /// Returns the number of events that a receiver with this behavior never accepts.
-    pub(crate) fn refused_by(&self, behaviour: Behaviour) -> usize {
-        self.events.lock().keys().filter(|event| behaviour.refuses(**event)).count()
+    pub(crate) fn rejected_by(&self, behaviour: Behaviour) -> usize {
+        self.events.lock().keys().filter(|event| behaviour.always_rejects(**event)).count()
     }
 
     pub(crate) fn partitions(&self) -> usize {
@@ -80,10 +80,10 @@ impl Producer {
     /// Publishes until `stopped` becomes `true`.
     pub(crate) async fn run(self, stopped: watch::Receiver<bool>) -> anyhow::Result<()> {
         let mut next = [0; KEYS as usize];
-        let mut pace = interval(REQUEST_INTERVAL);
-        pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = interval(REQUEST_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !*stopped.borrow() {
-            pace.tick().await;
+            ticker.tick().await;
             let is_trickle = self.published.count() >= self.events;
             let percent = if is_trickle { TRICKLE_PERCENT } else { KEYS_PERCENT };
             let mut names = Vec::new();
@@ -107,7 +107,7 @@ impl Producer {
             };
             let client = self.clients.borrow().clone();
             let events = open.iter().map(|name| event_of(**name));
-            let results = timeout(ANSWER_DEADLINE, client.publish_batch(events.collect())).await??;
+            let results = timeout(RESPONSE_TIMEOUT, client.publish_batch(events.collect())).await??;
             for (name, result) in open.into_iter().zip(results) {
                 let stored = result.with_context(|| format!("publish {name}"))?;
                 self.published.partitions.lock().insert(stored.partition);

@@ -32,11 +32,12 @@ impl Stops {
         let mut silences = Vec::new();
         for Stopped { subscription, receiver } in stopped {
             self.wait_for_requests(receiver).await?;
-            self.insist("a pause", async |client| client.pause(&subscription).await).await?;
+            self.retry_until_applied("a pause", async |client| client.pause(&subscription).await).await?;
             let pause = self.silence().await?;
             self.wait_for_events().await?;
             let mut silent = vec![Silence { ends: self.receivers.now(), ..pause }];
-            self.insist("a resumption", async |client| client.resume(&subscription).await).await?;
+            self.retry_until_applied("a resumption", async |client| client.resume(&subscription).await)
+                .await?;
             self.wait_for_requests(receiver).await?;
             if self.delete(&subscription).await? {
                 silent.push(self.silence().await?);
@@ -60,7 +61,7 @@ impl Stops {
     }
 
     /// Retries a request until the node confirms that it has been applied. A kill may lose the response.
-    async fn insist(
+    async fn retry_until_applied(
         &self,
         what: &str,
         call: impl AsyncFn(Client) -> Result<bool, Status>,

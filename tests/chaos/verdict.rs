@@ -15,11 +15,11 @@ use crate::{
 };
 
 /// The final state of one subscription, according to both its receiver and the node.
-pub(crate) struct Judged {
+pub(crate) struct FinalState {
     pub(crate) behaviour: Behaviour,
     pub(crate) ledger: Ledger,
     pub(crate) stats: SubscriptionStats,
-    pub(crate) letters: Vec<CloudEvent>,
+    pub(crate) dead_letters: Vec<CloudEvent>,
 }
 
 /// The totals for one kind of receiver, across all accounts.
@@ -41,23 +41,23 @@ pub(crate) struct Verdict {
     rows: Vec<(Behaviour, Row)>,
 }
 
-impl Judged {
+impl FinalState {
     /// Runs all checks and returns the first violation, or the subscription's totals.
     fn check(&self, published: &Published) -> anyhow::Result<Row> {
-        let Self { behaviour, ledger, stats, letters } = self;
+        let Self { behaviour, ledger, stats, dead_letters } = self;
         let times = published.events();
         let events: BTreeSet<EventName> = times.keys().copied().collect();
-        let dead = letters.iter().map(name_of_whole).collect::<anyhow::Result<BTreeSet<EventName>>>()?;
+        let dead = dead_letters.iter().map(verified_name).collect::<anyhow::Result<BTreeSet<EventName>>>()?;
         ledger.check_complete(&events, &dead)?;
         ledger.check_order()?;
-        ledger.check_letters(&dead)?;
+        ledger.check_dead_letters(&dead)?;
         let repeats_max = ledger.check_repeats(WINDOW * published.partitions())?;
-        let refused = published.refused_by(*behaviour);
+        let refused = published.rejected_by(*behaviour);
         ensure!(dead.len() == refused, "{} dead letters for {refused} rejected events", dead.len());
         ensure!(
-            letters.len() == dead.len(),
+            dead_letters.len() == dead.len(),
             "{} dead letters for {} distinct events",
-            letters.len(),
+            dead_letters.len(),
             dead.len()
         );
         let accepted = ledger.accepted();
@@ -87,18 +87,18 @@ impl Judged {
 }
 
 /// Returns the name of a dead-lettered event, after checking that it is unmodified.
-fn name_of_whole(letter: &CloudEvent) -> anyhow::Result<EventName> {
-    let name = letter.id.parse()?;
-    ensure!(*letter == event_of(name), "the dead letter of {name} holds {letter:?}");
+fn verified_name(dead_letter: &CloudEvent) -> anyhow::Result<EventName> {
+    let name = dead_letter.id.parse()?;
+    ensure!(*dead_letter == event_of(name), "the dead letter of {name} holds {dead_letter:?}");
     Ok(name)
 }
 
 impl Verdict {
-    pub(crate) fn add(&mut self, judged: &Judged, published: &Published) -> anyhow::Result<()> {
-        let row = judged.check(published)?;
-        match self.rows.iter_mut().find(|(behaviour, _)| *behaviour == judged.behaviour) {
+    pub(crate) fn add(&mut self, final_state: &FinalState, published: &Published) -> anyhow::Result<()> {
+        let row = final_state.check(published)?;
+        match self.rows.iter_mut().find(|(behaviour, _)| *behaviour == final_state.behaviour) {
             Some((_, sum)) => sum.add(row),
-            None => self.rows.push((judged.behaviour, row)),
+            None => self.rows.push((final_state.behaviour, row)),
         }
         Ok(())
     }

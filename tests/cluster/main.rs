@@ -328,7 +328,7 @@ fn report(pauses: &[Duration], acknowledged: usize, repeats: usize) -> anyhow::R
     let kills = pauses.len();
     let mut fail_overs: Vec<_> = pauses.iter().filter(|pause| **pause > Duration::from_millis(200)).collect();
     fail_overs.sort_unstable();
-    let told = match (fail_overs.get(fail_overs.len() / 2), fail_overs.last()) {
+    let summary = match (fail_overs.get(fail_overs.len() / 2), fail_overs.last()) {
         (Some(median), Some(longest)) => {
             format!("median {} ms, longest {} ms", median.as_millis(), longest.as_millis())
         }
@@ -336,7 +336,7 @@ fn report(pauses: &[Duration], acknowledged: usize, repeats: usize) -> anyhow::R
     };
     let text = format!(
         "{kills} kills, {acknowledged} events acknowledged, none lost, {repeats} delivered again\n\
-         {} kills hit the leader; time without acknowledgements after them: {told}\n",
+         {} kills hit the leader; time without acknowledgements after them: {summary}\n",
         fail_overs.len()
     );
     Ok(fs::write(Path::new(env!("CARGO_TARGET_TMPDIR")).join("cluster.txt"), text)?)

@@ -10,7 +10,7 @@ use super::*;
 
 /// Enough for each node to deliver once. Set `FANFARE_POISON_SECONDS` to run longer.
 const ROUNDS_MIN: usize = 3;
-const EVENTS_OF_A_ROUND: usize = 200;
+const EVENTS_PER_ROUND: usize = 200;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_events_are_dead_lettered_once_across_leader_changes() -> anyhow::Result<()> {
@@ -26,7 +26,7 @@ async fn rejected_events_are_dead_lettered_once_across_leader_changes() -> anyho
     let (started, mut poison, healthy) = (Instant::now(), BTreeSet::new(), Cell::new(0));
     for round in (0..).take_while(|round| *round < ROUNDS_MIN || started.elapsed().as_secs() < seconds) {
         let client = &clients[round % 3];
-        for number in 0..EVENTS_OF_A_ROUND {
+        for number in 0..EVENTS_PER_ROUND {
             let id = format!("{}-{round}-{number}", if number % 5 == 0 { "poison" } else { "healthy" });
             publish(client, &id).await?;
             poison.extend((number % 5 == 0).then_some(id));
@@ -49,10 +49,15 @@ async fn rejected_events_are_dead_lettered_once_across_leader_changes() -> anyho
         .await?;
     }
     for client in &clients {
-        let mut letters =
+        let mut dead_letters =
             Vec::from_iter(client.dead_letters(&subscription).await?.into_iter().map(|event| event.id));
-        letters.sort_unstable();
-        ensure!(letters.iter().eq(&poison), "{} dead letters for {} events", letters.len(), poison.len());
+        dead_letters.sort_unstable();
+        ensure!(
+            dead_letters.iter().eq(&poison),
+            "{} dead letters for {} events",
+            dead_letters.len(),
+            poison.len()
+        );
     }
     println!("{} dead letters in {:?}", poison.len(), started.elapsed());
     Ok(())

@@ -19,9 +19,9 @@ async fn publish_stream_follows_leader_and_preserves_order() -> anyhow::Result<(
         let transfer =
             async || Ok(client.transfer_leadership(&format!("events/{partition}"), node.id).await?);
         eventually("another leader", DEADLINE, transfer).await?;
-        let (deadline, mut pace) = (Instant::now() + DEADLINE, interval(Duration::from_millis(10)));
+        let (deadline, mut ticker) = (Instant::now() + DEADLINE, interval(Duration::from_millis(10)));
         loop {
-            ensure!(pace.tick().await < deadline, "the stream did not move to the leader");
+            ensure!(ticker.tick().await < deadline, "the stream did not move to the leader");
             for _ in 0..4 {
                 stream.send(vec![numbered(sent)]).await?;
                 sent += 1;

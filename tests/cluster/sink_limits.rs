@@ -10,9 +10,9 @@ use fanfare_tests::{
 
 use super::*;
 
-const EVENTS_OF_AN_ACCOUNT: u32 = 40;
+const EVENTS_PER_ACCOUNT: u32 = 40;
 /// The minimum response time of [`Behaviour::Slow`].
-const ANSWER_TIME: Duration = Duration::from_millis(10);
+const RESPONSE_TIME: Duration = Duration::from_millis(10);
 /// A few overlaps are allowed, because a busy machine may trigger an election and a new leader does not count the
 /// requests that are already in flight.
 const OVERLAPS_MAX: usize = 3;
@@ -29,14 +29,15 @@ impl Family {
     async fn start(behaviour: Behaviour, delivery: DeliverySettings) -> anyhow::Result<Self> {
         let (cluster, receivers) =
             (Cluster::start(&SETTINGS).await?, Receivers::start(0, [behaviour]).await?);
-        let founder = cluster.nodes.iter().find(|node| node.key().is_ok()).context("a node has the key")?;
-        let address = founder.address().context("the node is not running")?;
-        let parent = Client::connect(address, &founder.key()?).await?;
+        let first_node =
+            cluster.nodes.iter().find(|node| node.key().is_ok()).context("a node has the key")?;
+        let address = first_node.address().context("the node is not running")?;
+        let parent = Client::connect(address, &first_node.key()?).await?;
         let mut accounts = vec![parent.clone()];
-        let parent_id = founder.ask(&["key", "create", "--role", "reader"], "/apiKey/accountId")?;
+        let parent_id = first_node.ask(&["key", "create", "--role", "reader"], "/apiKey/accountId")?;
         for name in ["one", "two", "three"] {
-            let id = founder.ask(&["account", "create", name, "--parent", &parent_id], "/id")?;
-            let key = founder.ask(&["key", "create", "--role", "admin", "--account", &id], "/secret")?;
+            let id = first_node.ask(&["account", "create", name, "--parent", &parent_id], "/id")?;
+            let key = first_node.ask(&["key", "create", "--role", "admin", "--account", &id], "/secret")?;
             accounts.push(Client::connect(address, &key).await?);
         }
         let nodes = parent.cluster().await?.nodes;
@@ -64,7 +65,7 @@ impl Family {
     /// Publishes events for every account. An event's sequence number identifies its account.
     async fn publish(&self) -> anyhow::Result<()> {
         for (number, account) in (0..).zip(&self.accounts) {
-            let ids = (0..EVENTS_OF_AN_ACCOUNT).map(|key| EventName { key, number }.to_string());
+            let ids = (0..EVENTS_PER_ACCOUNT).map(|key| EventName { key, number }.to_string());
             let events = ids.map(|id| event(EVENT_TYPE, &id, &id, &serde_json::json!({})));
             for stored in account.publish_batch(events.collect()).await? {
                 stored?;
@@ -86,10 +87,10 @@ impl Family {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sink_rate_limit_is_shared_across_nodes() -> anyhow::Result<()> {
     let delivery = DeliverySettings { requests_per_second_max: 50, ..DeliverySettings::default() };
-    let family = Family::start(Behaviour::TakesAll, delivery).await?;
+    let family = Family::start(Behaviour::AcceptsAll, delivery).await?;
     let began = family.receivers.now();
     family.publish().await?;
-    family.delivered(4 * EVENTS_OF_AN_ACCOUNT).await?;
+    family.delivered(4 * EVENTS_PER_ACCOUNT).await?;
     // A shared limit takes 3.1 s. A separate limit per node would take 1.5 s.
     let took = family.receivers.now() - began;
     ensure!(took > Duration::from_millis(2_700), "160 requests in {took:?}");
@@ -101,15 +102,15 @@ async fn sink_concurrency_is_shared_fairly_and_dead_node_loses_lease() -> anyhow
     let delivery = DeliverySettings { concurrency_max: 1, ..DeliverySettings::default() };
     let mut family = Family::start(Behaviour::Slow, delivery).await?;
     family.publish().await?;
-    family.delivered(EVENTS_OF_AN_ACCOUNT).await?;
+    family.delivered(EVENTS_PER_ACCOUNT).await?;
     let served = family.receivers.ledger(0).accepted().into_keys().map(|event| event.number);
     let served = std::collections::BTreeSet::from_iter(served);
     ensure!(served.len() == 4, "only the accounts {served:?} had a turn");
     // The node has a backlog, so it is either holding a lease or waiting for one.
     family.cluster.nodes[1].kill()?;
-    family.delivered(4 * EVENTS_OF_AN_ACCOUNT).await?;
+    family.delivered(4 * EVENTS_PER_ACCOUNT).await?;
     let receipts = family.receivers.ledger(0).receipts;
-    let overlaps = receipts.windows(2).filter(|pair| pair[1].at < pair[0].at + ANSWER_TIME).count();
+    let overlaps = receipts.windows(2).filter(|pair| pair[1].at < pair[0].at + RESPONSE_TIME).count();
     ensure!(overlaps <= OVERLAPS_MAX, "{overlaps} of {} requests overlapped", receipts.len());
     Ok(())
 }

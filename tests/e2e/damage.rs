@@ -80,12 +80,12 @@ fn assert_damaged(answer: Result<impl std::fmt::Debug, Status>, data_dir: &Path)
     assert_eq!(status.code(), Code::DataLoss, "{status:?}");
     let details = String::from_utf8_lossy(status.details()).into_owned();
     assert!(details.contains("PARTITION_DAMAGED") && details.contains("end_offset"), "{details}");
-    let told = format!("{} {details}", status.message());
+    let summary = format!("{} {details}", status.message());
     assert!(
-        !told.contains(&data_dir.display().to_string()),
-        "the error exposes a file path to the tenant: {told}"
+        !summary.contains(&data_dir.display().to_string()),
+        "the error exposes a file path to the tenant: {summary}"
     );
-    assert!(told.contains("events/"), "{told}");
+    assert!(summary.contains("events/"), "{summary}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -131,10 +131,10 @@ async fn damaged_partition_is_offline_until_loss_is_accepted() -> anyhow::Result
     assert_damaged(client.read_all().await, &data_dir);
     client.create_type("test.damage.other").await.context("the node should keep serving")?;
     let refused = accept_loss(&data_dir, &["--yes"])?;
-    let said = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     ensure!(
-        !refused.status.success() && said.contains("in use"),
-        "accept-loss should fail while the node is running: {said}"
+        !refused.status.success() && text.contains("in use"),
+        "accept-loss should fail while the node is running: {text}"
     );
     node.kill()?;
     ensure!(
@@ -164,12 +164,12 @@ async fn damaged_partition_is_offline_until_loss_is_accepted() -> anyhow::Result
 /// Runs `accept-loss` as a dry run, checks that it changed nothing, and then runs it with `--yes`.
 fn accept(data_dir: &Path, files: &[PathBuf]) -> anyhow::Result<()> {
     let damaged = files.iter().map(fs::read).collect::<Result<Vec<_>, _>>()?;
-    let foretold = accept_loss(data_dir, &[])?;
-    let said = String::from_utf8_lossy(&foretold.stdout).into_owned();
+    let dry_run = accept_loss(data_dir, &[])?;
+    let text = String::from_utf8_lossy(&dry_run.stdout).into_owned();
     for words in
         ["lost: 1 event, at offset 3 ", "is damaged at byte", "kept: 358 events", "offset 360", "--yes"]
     {
-        ensure!(said.contains(words), "{words:?} in {said}");
+        ensure!(text.contains(words), "{words:?} in {text}");
     }
     ensure!(
         damaged == files.iter().map(fs::read).collect::<Result<Vec<_>, _>>()?,

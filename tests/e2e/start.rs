@@ -9,11 +9,11 @@ fn serve(arguments: &[&str]) -> anyhow::Result<Output> {
     Ok(command.arg("serve").args(arguments).env("FANFARE_LISTEN__ADMIN", "").output()?)
 }
 
-fn assert_refused(output: &Output, expected: &[&str]) {
-    let said = String::from_utf8_lossy(&output.stderr);
+fn assert_startup_fails(output: &Output, expected: &[&str]) {
+    let text = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success(), "the node should not have started");
     for words in expected {
-        assert!(said.contains(words), "expected {words:?} in: {said}");
+        assert!(text.contains(words), "expected {words:?} in: {text}");
     }
 }
 
@@ -22,7 +22,7 @@ async fn startup_rejects_data_directory_in_use() -> anyhow::Result<()> {
     let node = Node::start(&[]).await?;
     let directory = node.directory().to_str().unwrap();
     let output = serve(&["--listen", "127.0.0.1:0", "--data-dir", directory])?;
-    assert_refused(&output, &["in use", directory]);
+    assert_startup_fails(&output, &["in use", directory]);
     Ok(())
 }
 
@@ -33,7 +33,7 @@ async fn startup_reports_port_in_use() -> anyhow::Result<()> {
     found(Command::new(program()?), directory.path(), &[])?;
     let taken = node.address().unwrap().trim_start_matches("http://");
     let output = serve(&["--listen", taken, "--data-dir", directory.path().to_str().unwrap()])?;
-    assert_refused(&output, &[taken, "in use", "--listen"]);
+    assert_startup_fails(&output, &[taken, "in use", "--listen"]);
     Ok(())
 }
 
@@ -42,11 +42,11 @@ fn startup_rejects_uninitialized_directory_without_modifying_it() -> anyhow::Res
     let folder = tempfile::tempdir()?;
     let directory = folder.path().join("data");
     let path = directory.to_str().unwrap();
-    assert_refused(&serve(&["--listen", "127.0.0.1:0", "--data-dir", path])?, &["fanfare init", path]);
+    assert_startup_fails(&serve(&["--listen", "127.0.0.1:0", "--data-dir", path])?, &["fanfare init", path]);
     assert!(!directory.exists());
     std::fs::create_dir(&directory)?;
     std::fs::write(directory.join("thesis.txt"), "mine")?;
-    assert_refused(&serve(&["--listen", "127.0.0.1:0", "--data-dir", path])?, &["thesis.txt"]);
+    assert_startup_fails(&serve(&["--listen", "127.0.0.1:0", "--data-dir", path])?, &["thesis.txt"]);
     assert_eq!(std::fs::read_dir(&directory)?.count(), 1);
     Ok(())
 }
@@ -61,7 +61,7 @@ async fn startup_rejects_reduced_partition_count() -> anyhow::Result<()> {
         .env("FANFARE_LISTEN__ADMIN", "")
         .env("FANFARE_PUBLISH__PARTITIONS", "1")
         .output()?;
-    assert_refused(&output, &["publish.partitions is 1", "the node has 3", "--config"]);
+    assert_startup_fails(&output, &["publish.partitions is 1", "the node has 3", "--config"]);
     Ok(())
 }
 
@@ -77,8 +77,8 @@ fn dev_exits_cleanly_when_stdout_closes() -> anyhow::Result<()> {
         .env("TMPDIR", temporary.path())
         .env("FANFARE_CONTEXT_FILE", temporary.path().join("client/context.toml"))
         .output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("rc 0") && !said.contains("panicked"), "{said}");
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(text.contains("rc 0") && !text.contains("panicked"), "{text}");
     let left = std::fs::read_dir(temporary.path())?.map(|entry| entry.map(|entry| entry.file_name()));
     assert_eq!(
         left.collect::<Result<Vec<_>, _>>()?,
@@ -94,6 +94,6 @@ fn startup_reports_configuration_typo_with_line_number() -> anyhow::Result<()> {
     let file = directory.path().join("fanfare.toml");
     std::fs::write(&file, "[storage]\nretentoin = \"1h\"\n")?;
     let output = serve(&["--config", file.to_str().unwrap()])?;
-    assert_refused(&output, &["fanfare.toml:2", "did you mean `retention`?"]);
+    assert_startup_fails(&output, &["fanfare.toml:2", "did you mean `retention`?"]);
     Ok(())
 }

@@ -56,7 +56,7 @@ async fn shutdown_serves_clients_while_draining_until_second_signal() -> anyhow:
     for number in 0..PUBLISHED {
         publish(&format!("meanwhile-{number}")).await.context("publishing should still work")?;
     }
-    client.create_type("control requests should still work").await.context("control goes on")?;
+    client.create_type("test.stop.other").await.context("control requests should still work")?;
     ensure!(client.read_all().await?.len() == PUBLISHED + 1, "reading should still work");
 
     node.signal("TERM")?;

@@ -38,7 +38,7 @@ const REST_MS: u64 = 10;
 const EVENTS: usize = 100;
 const DEADLINE: Duration = Duration::from_secs(60);
 /// How often the leader is polled during a fault.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Three machines and their workload.
 pub(crate) struct Cluster {
@@ -52,9 +52,9 @@ pub(crate) struct Cluster {
 
 /// The effects of one fault, from its injection until all nodes were healthy again.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct FaultEffects {
     /// Whether the fault took effect.
-    pub(crate) has_bitten: bool,
+    pub(crate) took_effect: bool,
     /// The time until another node led the event partition, if that happened.
     pub(crate) moved: Option<Duration>,
     /// The longest gap between acknowledgements.
@@ -84,15 +84,15 @@ impl Cluster {
             WebhookSink { destination: receiver.url(), batch_events: batch > 1, ..WebhookSink::default() };
         clients[0].create_type(EVENT_TYPE).await?;
         let subscription = clients[0].subscribe_webhook(EVENT_TYPE, webhook).await?;
-        let producers = Producers::start_at_pace(rest, batch, PRODUCERS, EVENT_TYPE, clients.clone());
+        let producers = Producers::start_with_delay(rest, batch, PRODUCERS, EVENT_TYPE, clients.clone());
         let cluster = Self { machines, clients, producers, receiver, subscription };
-        cluster.go_on(Duration::ZERO).await?;
+        cluster.wait_for_progress(Duration::ZERO).await?;
         Ok(cluster)
     }
 
     /// Injects a fault into a healthy cluster, and waits until it is healthy again.
-    pub(crate) async fn suffer(&mut self, fault: &Fault) -> anyhow::Result<Seen> {
-        let leader = self.heal().await?;
+    pub(crate) async fn run_fault(&mut self, fault: &Fault) -> anyhow::Result<FaultEffects> {
+        let leader = self.wait_until_healthy().await?;
         let target = match fault.target {
             Target::Leader | Target::All => leader,
             Target::Follower => (leader + 1) % self.machines.len(),
@@ -102,15 +102,15 @@ impl Cluster {
         let moved = Cell::new(None);
         let observer = self.clients[(target + 1) % self.machines.len()].clone();
         let (partition, address) = (self.partition()?, self.machines[leader].peer_address());
-        let has_bitten = tokio::select! {
-            bitten = fault.inject(self, target) => bitten?,
+        let took_effect = tokio::select! {
+            effective = fault.inject(self, target) => effective?,
             never = watch_leader(&observer, &partition, &address, &moved) => match never {},
         };
-        self.heal().await?;
-        self.go_on(Duration::ZERO).await?;
+        self.wait_until_healthy().await?;
+        self.wait_for_progress(Duration::ZERO).await?;
         let flow = self.producers.flow();
-        Ok(Seen {
-            has_bitten,
+        Ok(FaultEffects {
+            took_effect,
             moved: moved.get().map(|at: Instant| at.duration_since(started)),
             pause: flow.pause,
             failures: self.producers.failures() - failures,
@@ -120,12 +120,12 @@ impl Cluster {
     }
 
     /// Waits for `time`, then checks that events are being acknowledged.
-    pub(crate) async fn go_on(&self, time: Duration) -> anyhow::Result<()> {
-        self.producers.go_on(time, EVENTS, DEADLINE).await
+    pub(crate) async fn wait_for_progress(&self, time: Duration) -> anyhow::Result<()> {
+        self.producers.wait_for_progress(time, EVENTS, DEADLINE).await
     }
 
     /// Waits until every node is up and every replica is a voter. Returns the index of the event partition's leader.
-    pub(crate) async fn heal(&self) -> anyhow::Result<usize> {
+    pub(crate) async fn wait_until_healthy(&self) -> anyhow::Result<usize> {
         eventually("a healthy cluster", DEADLINE, async || {
             let status = self.clients[0].cluster().await?;
             let is_up = |state: NodeState| state == NodeState::Up;
@@ -161,9 +161,9 @@ async fn watch_leader(
     address: &str,
     moved: &Cell<Option<Instant>>,
 ) -> Infallible {
-    let mut looks = interval(LOOK);
+    let mut samples = interval(POLL_INTERVAL);
     loop {
-        looks.tick().await;
+        samples.tick().await;
         let Ok(status) = observer.cluster().await else { continue };
         if leader_address(&status, partition).is_ok_and(|leader| leader != address) {
             moved.set(Some(Instant::now()));

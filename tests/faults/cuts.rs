@@ -12,9 +12,9 @@ pub(crate) enum Cut {
     /// No traffic passes between the target and the other nodes.
     Both,
     /// The target can send but not receive.
-    Deaf,
+    Inbound,
     /// The target can receive but not send.
-    Mute,
+    Outbound,
     /// The target and one other node cannot reach each other, but the third node can reach both.
     Chain,
 }
@@ -25,18 +25,18 @@ pub(crate) async fn cut(cluster: &mut Cluster, target: usize, cut: Cut) -> anyho
     let machines = &cluster.machines;
     let reached = if matches!(cut, Cut::Chain) { &others[..1] } else { &others[..] };
     for other in reached {
-        if !matches!(cut, Cut::Mute) {
+        if !matches!(cut, Cut::Outbound) {
             machines[target].ignore(&machines[*other])?;
         }
-        if !matches!(cut, Cut::Deaf) {
+        if !matches!(cut, Cut::Inbound) {
             machines[*other].ignore(&machines[target])?;
         }
     }
-    let went_on = cluster.go_on(CUT).await;
+    let progress = cluster.wait_for_progress(CUT).await;
     let mut dropped = 0;
     for machine in machines {
-        dropped += machine.hear_all()?;
+        dropped += machine.unblock_all()?;
     }
-    went_on?;
+    progress?;
     Ok(dropped > 0)
 }

@@ -49,7 +49,7 @@ pub(crate) async fn wipe(cluster: &mut Cluster, target: usize) -> anyhow::Result
 /// Like [`wipe`], but also kills and restarts the leader while the new node catches up, which temporarily loses the
 /// quorum. Returns `true` if the new node had not finished catching up by then.
 pub(crate) async fn wipe_and_kill_leader(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
-    let leader = cluster.heal().await?;
+    let leader = cluster.wait_until_healthy().await?;
     let lost = lose_disk(cluster, target).await?;
     let third = (0..).find(|place| ![target, leader].contains(place)).expect("three machines");
     let other = &cluster.clients[third];

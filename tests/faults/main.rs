@@ -40,13 +40,13 @@ const NAME: &str = "faults_lose_no_acknowledged_events";
 /// The environment variable that passes a round's fault indexes to its child process.
 const CHOSEN: &str = "FANFARE_FAULTS_CHOSEN";
 /// The number of faults per cluster. After that, the results are checked and a new cluster is started.
-const FAULTS_OF_A_ROUND: usize = 25;
+const FAULTS_PER_ROUND: usize = 25;
 /// The delivery window, which limits the redeliveries after one failover.
 const WINDOW: usize = 256;
 /// The maximum number of failovers per fault, which a rolling restart reaches.
-const FAIL_OVERS_OF_A_FAULT: usize = 3;
+const FAILOVERS_PER_FAULT: usize = 3;
 /// The test fails if a fault has no effect this many times in a row.
-const TRIES_MAX: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 const DEADLINE: Duration = Duration::from_secs(120);
 
 #[test]
@@ -60,7 +60,7 @@ fn faults_lose_no_acknowledged_events() -> anyhow::Result<()> {
     check_isolation()?;
     let plan = plan()?;
     let mut failures = Vec::new();
-    for faults in plan.chunks(FAULTS_OF_A_ROUND) {
+    for faults in plan.chunks(FAULTS_PER_ROUND) {
         let numbers: Vec<_> = faults.iter().map(usize::to_string).collect();
         failures.extend(isolate(NAME, &[(CHOSEN, &numbers.join(","))]).err());
     }
@@ -96,7 +96,7 @@ async fn run(faults: &[&Fault], record: &Record) -> anyhow::Result<()> {
     let mut cluster = Cluster::start().await?;
     let readers = Readers::start(&cluster.clients, &cluster.producers.newest());
     for fault in faults {
-        bite(&mut cluster, fault, record).await?;
+        inject_until_effective(&mut cluster, fault, record).await?;
     }
     let Cluster { clients, producers, receiver, subscription, .. } = cluster;
     let acknowledged = producers.finish().await?;
@@ -124,7 +124,7 @@ async fn run(faults: &[&Fault], record: &Record) -> anyhow::Result<()> {
     );
     delivered?;
     ensure!(late.is_empty(), "{} events were delivered out of order; first: {}", late.len(), late[0]);
-    let repeats_max = faults.len() * FAIL_OVERS_OF_A_FAULT * WINDOW;
+    let repeats_max = faults.len() * FAILOVERS_PER_FAULT * WINDOW;
     ensure!(repeats <= repeats_max, "{repeats} events were redelivered; the limit is {repeats_max}");
     for client in &clients {
         check_settled(client, &subscription, DEADLINE).await?;
@@ -133,13 +133,13 @@ async fn run(faults: &[&Fault], record: &Record) -> anyhow::Result<()> {
 }
 
 /// Injects the fault repeatedly until it takes effect.
-async fn bite(cluster: &mut Cluster, fault: &Fault, record: &Record) -> anyhow::Result<()> {
-    for _ in 0..TRIES_MAX {
-        let seen = cluster.suffer(fault).await.with_context(|| format!("fault {:?}", fault.name));
-        record.add_fault(fault, &seen)?;
-        if seen?.has_bitten {
+async fn inject_until_effective(cluster: &mut Cluster, fault: &Fault, record: &Record) -> anyhow::Result<()> {
+    for _ in 0..ATTEMPTS_MAX {
+        let effects = cluster.run_fault(fault).await.with_context(|| format!("fault {:?}", fault.name));
+        record.add_fault(fault, &effects)?;
+        if effects?.took_effect {
             return Ok(());
         }
     }
-    bail!("fault {:?} had no effect in {TRIES_MAX} attempts", fault.name)
+    bail!("fault {:?} had no effect in {ATTEMPTS_MAX} attempts", fault.name)
 }

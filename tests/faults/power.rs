@@ -6,7 +6,7 @@ use fanfare_tests::machine::Volume;
 
 use crate::cluster::Cluster;
 
-const AWAY: Duration = Duration::from_secs(2);
+const DOWNTIME: Duration = Duration::from_secs(2);
 
 /// Cuts the power of one machine. Returns `true` if an unsynced write was lost.
 pub(crate) async fn lose(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
@@ -14,7 +14,7 @@ pub(crate) async fn lose(cluster: &mut Cluster, target: usize) -> anyhow::Result
     Volume::cut_power(&[(machine.node.pid()?, &machine.volume)])?;
     machine.node.kill()?;
     machine.volume.unmount().await?;
-    cluster.go_on(AWAY).await?;
+    cluster.wait_for_progress(DOWNTIME).await?;
     let machine = &mut cluster.machines[target];
     machine.volume.mount()?;
     let has_lost = machine.volume.has_lost_writes();

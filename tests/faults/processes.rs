@@ -5,14 +5,14 @@ use std::time::Duration;
 use crate::cluster::Cluster;
 
 /// Longer than the other nodes need to elect a leader.
-const AWAY: Duration = Duration::from_secs(2);
+const DOWNTIME: Duration = Duration::from_secs(2);
 const HELD: Duration = Duration::from_secs(5);
 
 /// Kills and restarts a node. Returns `true` if a publish failed as a result.
 pub(crate) async fn kill(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
     let failures = cluster.producers.failures();
     cluster.machines[target].node.kill()?;
-    cluster.go_on(AWAY).await?;
+    cluster.wait_for_progress(DOWNTIME).await?;
     cluster.machines[target].node.restart().await?;
     Ok(cluster.producers.failures() > failures)
 }
@@ -21,7 +21,7 @@ pub(crate) async fn kill(cluster: &mut Cluster, target: usize) -> anyhow::Result
 pub(crate) async fn stop(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
     let failures = cluster.producers.failures();
     cluster.machines[target].node.signal("STOP")?;
-    let others = cluster.go_on(HELD).await;
+    let others = cluster.wait_for_progress(HELD).await;
     cluster.machines[target].node.signal("CONT")?;
     others?;
     Ok(cluster.producers.failures() > failures)
@@ -33,7 +33,7 @@ pub(crate) async fn restart_in_turn(cluster: &mut Cluster) -> anyhow::Result<boo
     for target in 0..cluster.machines.len() {
         codes.push(cluster.machines[target].node.stop().await?);
         cluster.machines[target].node.restart().await?;
-        cluster.heal().await?;
+        cluster.wait_until_healthy().await?;
     }
     Ok(codes.iter().all(|code| *code == Some(0)))
 }

@@ -14,7 +14,7 @@ use tonic::Code;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for each read.
-const PATIENCE: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One reader per node. The readers stop when the producers finish.
 pub(crate) struct Readers(JoinSet<anyhow::Result<usize>>);
@@ -31,11 +31,11 @@ impl Readers {
 }
 
 async fn follow(client: Client, mut newest: watch::Receiver<Newest>) -> anyhow::Result<usize> {
-    let (mut found, mut pace) = (0, interval(INTERVAL));
-    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut found, mut ticker) = (0, interval(INTERVAL));
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while newest.changed().await.is_ok() {
         let Some((id, position)) = newest.borrow_and_update().clone() else { continue };
-        match timeout(PATIENCE, client.read_at(position)).await {
+        match timeout(READ_TIMEOUT, client.read_at(position)).await {
             Ok(Ok(stored)) => {
                 let is_there = stored.as_ref().is_some_and(|stored| {
                     stored.position == Some(position)
@@ -49,7 +49,7 @@ async fn follow(client: Client, mut newest: watch::Receiver<Newest>) -> anyhow::
             }
             Ok(Err(_)) | Err(_) => {}
         }
-        pace.tick().await;
+        ticker.tick().await;
     }
     ensure!(found > 0, "a node did not respond to any read");
     Ok(found)

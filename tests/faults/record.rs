@@ -14,7 +14,7 @@ use fanfare_tests::machine::run;
 use serde_json::{Value, json};
 
 use crate::{
-    cluster::Seen,
+    cluster::FaultEffects,
     fault::{FAULTS, Fault},
 };
 
@@ -49,16 +49,20 @@ impl Record {
         Ok(Self { path: folder.join(format!("{commit}.jsonl")) })
     }
 
-    pub(crate) fn add_fault(&self, fault: &Fault, seen: &anyhow::Result<Seen>) -> anyhow::Result<()> {
-        let line = match seen {
-            Ok(seen) => json!({
+    pub(crate) fn add_fault(
+        &self,
+        fault: &Fault,
+        effects: &anyhow::Result<FaultEffects>,
+    ) -> anyhow::Result<()> {
+        let line = match effects {
+            Ok(effects) => json!({
                 "fault": fault.name,
-                "hasBitten": seen.has_bitten,
-                "movedMs": seen.moved.map(millis),
-                "pauseMs": millis(seen.pause),
-                "failures": seen.failures,
-                "soon": seen.soon,
-                "timeMs": millis(seen.time),
+                "hasBitten": effects.took_effect,
+                "movedMs": effects.moved.map(millis),
+                "pauseMs": millis(effects.pause),
+                "failures": effects.failures,
+                "soon": effects.soon,
+                "timeMs": millis(effects.time),
             }),
             Err(error) => json!({ "fault": fault.name, "error": format!("{error:#}") }),
         };

@@ -52,5 +52,5 @@ pub(crate) async fn revoke_behind_cut(cluster: &mut Cluster) -> anyhow::Result<b
     ended.await.context("a revoked key can still read")?;
     let refused = holder.publish(event).await.err().context("a revoked key can still publish")?;
     ensure!(matches!(refused.code(), Code::Unavailable | Code::Unauthenticated), "{refused}");
-    Ok(cluster.machines[behind].hear_all()? + cluster.machines[leader].hear_all()? > 0)
+    Ok(cluster.machines[behind].unblock_all()? + cluster.machines[leader].unblock_all()? > 0)
 }

@@ -10,7 +10,7 @@ use fanfare_node::Node;
 use crate::{
     event::EventName,
     faults::DISK_FULL,
-    invariants::completeness::{self, Letters},
+    invariants::completeness::{self, DeadLetters},
     oracle::Oracle,
     setup::{Account, Route, RoutedSubscription},
     world::World,
@@ -32,19 +32,19 @@ impl<'a> Accounting<'a> {
     }
 
     /// Checks, while deliveries are in progress, that every counted dead letter is listed and justified.
-    pub(crate) async fn check_letters(&self) -> anyhow::Result<()> {
+    pub(crate) async fn check_dead_letters(&self) -> anyhow::Result<()> {
         for subscription in &self.account.subscriptions {
             // Read the counters first, because a dead letter is written before it is counted.
             let stats = self.stats(subscription)?;
             let is_redriving = self.is_redriving(subscription).await?;
-            let letters = self.letters(subscription).await?;
+            let dead_letters = self.dead_letters(subscription).await?;
             // Read the withdrawals last, because a dead letter counts as withdrawn as soon as it leaves the list.
             let withdrawals = self.withdrawals(subscription)?;
             let mut oracle = self.world.oracle.lock();
-            let given_up = self.judge_letters(&mut oracle, subscription.route, &letters);
+            let given_up = self.verify_dead_letters(&mut oracle, subscription.route, &dead_letters);
             if !is_redriving {
-                oracle.judge(|oracle| {
-                    completeness::check_untaken(&oracle.ledger, subscription.route, &given_up)
+                oracle.verify(|oracle| {
+                    completeness::check_undelivered(&oracle.ledger, subscription.route, &given_up)
                 });
             }
             if known(&given_up, withdrawals) < stats.dead_lettered {
@@ -59,12 +59,12 @@ impl<'a> Accounting<'a> {
         for subscription in &self.account.subscriptions {
             anyhow::ensure!(!self.is_redriving(subscription).await?, "a redrive did not finish");
             let stats = self.stats(subscription)?;
-            let letters = self.letters(subscription).await?;
+            let dead_letters = self.dead_letters(subscription).await?;
             let withdrawals = self.withdrawals(subscription)?;
             let route = subscription.route;
             let mut oracle = self.world.oracle.lock();
-            letters.iter().for_each(|letter| self.world.count_letter(letter.reason));
-            let given_up = self.judge_letters(&mut oracle, route, &letters);
+            dead_letters.iter().for_each(|letter| self.world.count_dead_letter(letter.reason));
+            let given_up = self.verify_dead_letters(&mut oracle, route, &dead_letters);
             let due: Vec<EventName> = oracle.stored().filter(|name| route.matches(*name)).collect();
             self.world.trace.add(format_args!("{} has {stats:?}", route.path));
             let uncertain = oracle.uncertain().filter(|name| route.matches(*name)).count();
@@ -83,7 +83,7 @@ impl<'a> Accounting<'a> {
             if stats.matched != settled + stats.pending || expired + stats.cancelled > 0 {
                 oracle.violate(format!("{}: the counts do not add up: {stats:?}", route.path));
             }
-            oracle.judge(|oracle| completeness::check_untaken(&oracle.ledger, route, &given_up));
+            oracle.verify(|oracle| completeness::check_undelivered(&oracle.ledger, route, &given_up));
             if stats.dead_lettered != known(&given_up, withdrawals) {
                 oracle.violate(miscount(route, given_up.len(), withdrawals, &stats));
             }
@@ -99,13 +99,14 @@ impl<'a> Accounting<'a> {
     pub(crate) async fn redrive(&self) -> anyhow::Result<()> {
         let dice = &self.world.dice;
         for subscription in &self.account.subscriptions {
-            let mut letters = self.letters(subscription).await?;
-            if letters.is_empty() {
+            let mut dead_letters = self.dead_letters(subscription).await?;
+            if dead_letters.is_empty() {
                 continue;
             }
             if dice.chance(50) {
-                let chosen = usize::try_from(dice.below(letters.len() as u64)).expect("an index of a list");
-                letters = vec![letters.swap_remove(chosen)];
+                let chosen =
+                    usize::try_from(dice.below(dead_letters.len() as u64)).expect("an index of a list");
+                dead_letters = vec![dead_letters.swap_remove(chosen)];
             }
             let (kind, what) = if dice.chance(PURGE_CHANCE) {
                 (RedriveKind::Purge, "dead letters were purged")
@@ -113,8 +114,8 @@ impl<'a> Accounting<'a> {
                 (RedriveKind::Deliver, "dead letters were redriven")
             };
             // Record this first, because the redrive may start even if the request fails.
-            self.withdraw(subscription.route, &letters, kind);
-            let ids = letters.into_iter().map(|letter| letter.id).collect();
+            self.withdraw(subscription.route, &dead_letters, kind);
+            let ids = dead_letters.into_iter().map(|letter| letter.id).collect();
             let request = RedriveRequest {
                 subscription_id: subscription.id.clone(),
                 kind,
@@ -130,9 +131,9 @@ impl<'a> Accounting<'a> {
         Ok(())
     }
 
-    fn withdraw(&self, route: Route, letters: &[DeadLetter], kind: RedriveKind) {
+    fn withdraw(&self, route: Route, dead_letters: &[DeadLetter], kind: RedriveKind) {
         let mut oracle = self.world.oracle.lock();
-        for letter in letters {
+        for letter in dead_letters {
             if let Some(name) = oracle.dead_letter(route, letter, self.world.retention) {
                 oracle.ledger.withdraw(route, name, kind);
             }
@@ -160,10 +161,15 @@ impl<'a> Accounting<'a> {
         Ok(self.node.control.withdrawals(self.account.tenant, &subscription.id)?)
     }
 
-    /// Checks `letters`, including that no event appears twice, and returns the reason for each event.
-    fn judge_letters(&self, oracle: &mut Oracle, route: Route, letters: &[DeadLetter]) -> Letters<'static> {
-        let mut given_up = Letters::new();
-        for letter in letters {
+    /// Checks `dead_letters`, including that no event appears twice, and returns the reason for each event.
+    fn verify_dead_letters(
+        &self,
+        oracle: &mut Oracle,
+        route: Route,
+        dead_letters: &[DeadLetter],
+    ) -> DeadLetters<'static> {
+        let mut given_up = DeadLetters::new();
+        for letter in dead_letters {
             let Some(name) = oracle.dead_letter(route, letter, self.world.retention) else { continue };
             if given_up.insert(name, letter.reason).is_some() {
                 oracle.violate(format!("{} lists two dead letters of {name}", route.path));
@@ -176,25 +182,25 @@ impl<'a> Accounting<'a> {
         Ok(self.node.control.subscription_stats(self.account.tenant, &subscription.id)?)
     }
 
-    async fn letters(&self, subscription: &RoutedSubscription) -> anyhow::Result<Vec<DeadLetter>> {
-        let (mut letters, mut after) = (Vec::new(), None);
+    async fn dead_letters(&self, subscription: &RoutedSubscription) -> anyhow::Result<Vec<DeadLetter>> {
+        let (mut dead_letters, mut after) = (Vec::new(), None);
         let wanted =
             DeadLetterSettings { subscription_id: Some(subscription.id.clone()), ..Default::default() };
         loop {
             let request = ListRequest { after, limit: 100 };
             let page =
                 self.node.control.list_dead_letters(self.account.tenant, wanted.clone(), request).await?;
-            letters.extend(page.items);
+            dead_letters.extend(page.items);
             after = page.next;
             if after.is_none() {
-                return Ok(letters);
+                return Ok(dead_letters);
             }
         }
     }
 }
 
 /// Returns the number of dead letters that are listed, redriven or purged.
-fn known(listed: &Letters<'_>, left: Withdrawals) -> u64 {
+fn known(listed: &DeadLetters<'_>, left: Withdrawals) -> u64 {
     listed.len() as u64 + left.redriven + left.purged
 }
 

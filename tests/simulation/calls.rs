@@ -11,7 +11,7 @@ use crate::{invariants::refusals::is_certain, producer::PRODUCERS};
 #[derive(Clone, Copy, Default)]
 pub(crate) struct CallCounts {
     /// The number of in-flight calls per producer.
-    pub(crate) under_way: [u32; PRODUCERS as usize],
+    pub(crate) in_flight: [u32; PRODUCERS as usize],
     pub(crate) begun: u64,
     /// The number of calls that reported a definite outcome for every event.
     pub(crate) certain: u64,
@@ -30,7 +30,7 @@ pub(crate) struct Call<'a> {
 impl<'a> Call<'a> {
     pub(crate) fn begin(counts: &'a Mutex<CallCounts>, producer: usize) -> Self {
         let mut locked = counts.lock();
-        locked.under_way[producer] += 1;
+        locked.in_flight[producer] += 1;
         locked.begun += 1;
         Self { counts, producer, began: Instant::now() }
     }
@@ -52,6 +52,6 @@ impl<'a> Call<'a> {
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
-        self.counts.lock().under_way[self.producer] -= 1;
+        self.counts.lock().in_flight[self.producer] -= 1;
     }
 }

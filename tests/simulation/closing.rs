@@ -23,8 +23,8 @@ pub(crate) async fn publish(world: &World, node: &Node, account: &Account, numbe
     let outcomes = node.ingest.publish(account.tenant, std::iter::once(event.as_slice())).await;
     world.trace.add(format_args!("closing {name} {outcomes:?}"));
     let mut oracle = world.oracle.lock();
-    oracle.told(name, &outcomes[0], began.elapsed());
+    oracle.record_outcome(name, &outcomes[0], began.elapsed());
     if outcomes[0].is_err() {
-        oracle.gave_up(name);
+        oracle.abandon(name);
     }
 }

@@ -51,7 +51,7 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(120);
 /// The simulated time within which every replica must apply the last write.
 const CONVERGED_WITHIN: Duration = Duration::from_secs(5);
 /// How long a producer waits before it tries another node. This is longer than a node waits for a leader.
-const PRODUCER_PATIENCE: Duration = Duration::from_millis(2_200);
+const PRODUCER_TIMEOUT: Duration = Duration::from_millis(2_200);
 const PRODUCER_PAUSE_MS_MAX: u64 = 120;
 
 /// Runs `seed` and prints the verdict as a line of JSON, preceded by the trace if `prints` is set.
@@ -69,7 +69,7 @@ pub(crate) fn run(seed: u64, prints: bool) -> ExitCode {
         let lived = tokio::select! {
             biased;
             lived = cluster.live(&keys) => lived,
-            () = cluster.condemned() => Ok(()),
+            () = cluster.first_violation() => Ok(()),
             () = tick(&world, 0) => unreachable!("the ticker never finishes"),
         };
         if let Err(error) = lived {
@@ -94,7 +94,7 @@ pub(crate) struct Cluster {
     /// Set once the accounts have been created.
     accounts: OnceLock<Vec<Account>>,
     /// The event types whose creation was acknowledged during the faults.
-    made_types: Mutex<Vec<String>>,
+    created_types: Mutex<Vec<String>>,
     /// The node whose files are currently damaged, or 0 if there is none.
     damaged: AtomicU64,
     /// While set, clients do not write.
@@ -111,7 +111,7 @@ impl Cluster {
             tasks: TaskTracker::new(),
             ends: Mutex::default(),
             accounts: OnceLock::new(),
-            made_types: Mutex::default(),
+            created_types: Mutex::default(),
             damaged: AtomicU64::new(0),
             is_quiet: AtomicBool::new(false),
         }
@@ -148,7 +148,7 @@ impl Cluster {
     }
 
     /// Completes at the first violation, since nothing after it can change the verdict.
-    async fn condemned(&self) {
+    async fn first_violation(&self) {
         while self.world.oracle.lock().violation().is_none() {
             sleep(Duration::from_millis(10)).await;
         }
@@ -163,7 +163,7 @@ impl Cluster {
         let accounts = self.accounts.get_or_init(|| accounts).as_slice();
         self.world.oracle.lock().know(accounts);
         self.world.trace.add(format_args!("ready"));
-        self.world.trace.forget_told();
+        self.world.trace.reset_logged();
         for (index, account) in (0..PRODUCERS).zip(accounts.iter().cycle()) {
             self.tasks.spawn(self.clone().produce(index, account.tenant));
         }
@@ -177,7 +177,7 @@ impl Cluster {
         self.settle(accounts).await?;
         self.redrive(accounts).await?;
         for member in &self.members {
-            self.judge(member, accounts).await?;
+            self.verify(member, accounts).await?;
         }
         self.converge().await
     }
@@ -214,7 +214,7 @@ impl Cluster {
                     pause_ms_max: PRODUCER_PAUSE_MS_MAX,
                 };
                 drop(life);
-                drop(timeout(PRODUCER_PATIENCE, producer.step()).await);
+                drop(timeout(PRODUCER_TIMEOUT, producer.step()).await);
             }
             sleep(Duration::from_millis(dice.below(PRODUCER_PAUSE_MS_MAX))).await;
         }
@@ -249,8 +249,8 @@ impl Cluster {
             Accounting::new(&self.world, &life.node, account).redrive().await?;
             for member in &self.members {
                 let Some(life) = member.running() else { continue };
-                let books = Accounting::new(&self.world, &life.node, account);
-                while books.redrives_run().await? {
+                let checker = Accounting::new(&self.world, &life.node, account);
+                while checker.redrives_run().await? {
                     ensure!(
                         Instant::now() < deadline,
                         "a redrive did not finish on node {}",
@@ -316,7 +316,7 @@ impl Cluster {
     }
 
     /// Checks that a node has every acknowledged event and the correct counters.
-    async fn judge(&self, member: &Member, accounts: &[Account]) -> anyhow::Result<()> {
+    async fn verify(&self, member: &Member, accounts: &[Account]) -> anyhow::Result<()> {
         let Some(life) = member.running() else { anyhow::bail!("node {} is not running", member.number()) };
         self.check_catalog(&life).await?;
         for partition in 0..PARTITIONS {

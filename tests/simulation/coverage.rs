@@ -6,7 +6,7 @@ use crate::{event::CLOSING_KEY, world::World};
 
 const ACKNOWLEDGED_MIN: usize = 500;
 const KEYS_MIN: usize = 20;
-const BITES_MIN: usize = 3;
+const EFFECTIVE_FAULTS_MIN: usize = 3;
 
 /// Returns `true` if enough events and keys were acknowledged, enough faults took effect, and an event partition
 /// changed its leader.
@@ -16,6 +16,6 @@ pub(crate) fn counts(world: &World) -> bool {
     let keys: BTreeSet<_> = published.map(|name| (name.account, name.key)).collect();
     oracle.acknowledged.len() >= ACKNOWLEDGED_MIN
         && keys.len() >= KEYS_MIN
-        && world.faults.lock().bites() >= BITES_MIN
+        && world.faults.lock().effective_faults() >= EFFECTIVE_FAULTS_MIN
         && oracle.leaders.has_changed()
 }

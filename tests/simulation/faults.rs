@@ -9,7 +9,7 @@ pub(crate) struct FaultCounts {
     counts: BTreeMap<&'static str, u64>,
     /// The fault classes that were drawn, and whether each took effect at least once.
     classes: BTreeMap<&'static str, bool>,
-    bites: usize,
+    effective_faults: usize,
 }
 
 impl FaultCounts {
@@ -26,17 +26,17 @@ impl FaultCounts {
     }
 
     /// Records a completed fault of the given class.
-    pub(crate) fn add_drawn(&mut self, class: &'static str, has_bitten: bool) {
-        *self.classes.entry(class).or_default() |= has_bitten;
-        self.bites += usize::from(has_bitten);
+    pub(crate) fn add_drawn(&mut self, class: &'static str, took_effect: bool) {
+        *self.classes.entry(class).or_default() |= took_effect;
+        self.effective_faults += usize::from(took_effect);
     }
 
     /// Returns the number of faults that took effect, across all classes.
-    pub(crate) fn bites(&self) -> usize {
-        self.bites
+    pub(crate) fn effective_faults(&self) -> usize {
+        self.effective_faults
     }
 
     pub(crate) fn classes(&self) -> impl Iterator<Item = (&'static str, bool)> {
-        self.classes.iter().map(|(class, has_bitten)| (*class, *has_bitten))
+        self.classes.iter().map(|(class, took_effect)| (*class, *took_effect))
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct LifeStart {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
     /// The event was accepted. `heard` is set if the response reaches the node in time.
-    Took {
+    Accepted {
         heard: bool,
     },
     Rejected,
@@ -63,7 +63,7 @@ pub(crate) struct EventDeliveries {
     /// The number of permanent rejections of requests that contained only this event.
     pub(crate) rejections: u32,
     /// The tenure in which the node received a success response, unless the event has been sent again since.
-    pub(crate) heard_in: Option<Tenure>,
+    pub(crate) confirmed_in: Option<Tenure>,
     /// The event's dead letter may have been redriven, so all further requests belong to a redrive.
     pub(crate) is_redriven: bool,
     pub(crate) is_purged: bool,
@@ -73,7 +73,7 @@ pub(crate) struct EventDeliveries {
 pub(crate) enum Fate {
     #[default]
     Open,
-    Taken,
+    Accepted,
     /// A later event of the key arrived before this one was accepted, so this one must have been dead-lettered.
     Passed,
 }
@@ -92,8 +92,8 @@ pub(crate) struct Arrival {
 }
 
 impl EventDeliveries {
-    pub(crate) fn is_taken(self) -> bool {
-        self.fate == Fate::Taken
+    pub(crate) fn is_accepted(self) -> bool {
+        self.fate == Fate::Accepted
     }
 }
 
@@ -116,9 +116,9 @@ impl Ledger {
             let key = self.key_with(route, *name);
             let event = &mut key.events[name.number as usize];
             match answer {
-                Answer::Took { heard } => {
-                    event.heard_in = heard.then_some(tenure);
-                    event.fate = Fate::Taken;
+                Answer::Accepted { heard } => {
+                    event.confirmed_in = heard.then_some(tenure);
+                    event.fate = Fate::Accepted;
                     if heard {
                         key.newest = key.newest.max(Some((tenure, name.number)));
                     }
@@ -166,7 +166,7 @@ impl KeyDeliveries {
     fn arrive(&mut self, route: Route, name: EventName, events: &[EventName], tenure: Tenure) -> Arrival {
         let (earlier, rest) = self.events.split_at_mut(name.number as usize);
         let before = rest[0];
-        rest[0].heard_in = None;
+        rest[0].confirmed_in = None;
         let first_of_key = events.iter().find(|other| other.key == name.key).unwrap_or(&name).number;
         let newest = if before.is_redriven {
             self.newest_redriven.replace((tenure, name.number))

@@ -197,7 +197,7 @@ impl Running {
                 return end;
             }
             Err(_) => {
-                self.blame(format!("the node did not start within {STARTED_WITHIN:?}"));
+                self.report_failure(format!("the node did not start within {STARTED_WITHIN:?}"));
                 return End::Exit("it never started".to_owned());
             }
         };
@@ -209,7 +209,7 @@ impl Running {
         let node = Arc::new(node);
         self.start_producers(&node, &accounts);
         self.tasks.spawn(moods(self.world.clone(), self.mood.clone(), self.plan.clone()));
-        self.tasks.spawn(free_disk(self.disk.clone(), self.plan.room_after_ms));
+        self.tasks.spawn(free_disk(self.disk.clone(), self.plan.free_space_after_ms));
         self.tasks.spawn(jump_clock(self.world.clone(), self.simulation.clone(), self.plan.clone()));
         match self.plan.end_after_ms.clone() {
             Some((after_ms, end)) => {
@@ -270,15 +270,15 @@ impl Running {
             sleep(left.min(Duration::from_millis(self.world.dice.between(100, 900)))).await;
         }
         for account in accounts {
-            if let Err(error) = Accounting::new(&self.world, node, account).check_letters().await {
-                self.blame(format!("{error:#}"));
+            if let Err(error) = Accounting::new(&self.world, node, account).check_dead_letters().await {
+                self.report_failure(format!("{error:#}"));
             }
         }
     }
 
     async fn redrive(&self, node: &Node, account: &Account) {
         if let Err(error) = Accounting::new(&self.world, node, account).redrive().await {
-            self.blame(format!("{error:#}"));
+            self.report_failure(format!("{error:#}"));
         }
     }
 
@@ -298,7 +298,7 @@ impl Running {
             let is_lost = matches!(refusal, Some(ReadRefusal::Read(ReadError::DataLoss { .. })));
             // Damage to one partition must not cause reads of another to fail.
             if is_lost || self.plan.damaged.is_some() {
-                self.blame(format!("{error:#}"));
+                self.report_failure(format!("{error:#}"));
             }
         }
     }
@@ -325,7 +325,7 @@ impl Running {
     }
 
     /// Records a failure as a violation, unless a disk fault or power loss can explain it.
-    fn blame(&self, failure: String) {
+    fn report_failure(&self, failure: String) {
         if self.disk.failures() == 0 && !self.power.is_off() && !self.plan.deceived {
             self.world.oracle.lock().violate(format!("without a disk fault: {failure}"));
         }
@@ -334,7 +334,7 @@ impl Running {
     /// Shuts the node down gracefully.
     async fn stop(&self, node: &Node) -> End {
         if timeout(STOPPED_WITHIN, node.shutdown()).await.is_err() {
-            self.blame(format!("the node did not stop within {STOPPED_WITHIN:?}"));
+            self.report_failure(format!("the node did not stop within {STOPPED_WITHIN:?}"));
         }
         self.disk.end_now(End::Stop);
         End::Stop
@@ -370,11 +370,11 @@ impl Running {
                 self.redrive(node, account).await;
             }
             // Also wait for redrives that started in earlier lives.
-            let books = Accounting::new(&self.world, node, account);
-            while books.redrives_run().await.unwrap_or_default() && Instant::now() < deadline {
+            let checker = Accounting::new(&self.world, node, account);
+            while checker.redrives_run().await.unwrap_or_default() && Instant::now() < deadline {
                 sleep(Duration::from_millis(100)).await;
             }
-            if let Err(error) = books.check().await {
+            if let Err(error) = checker.check().await {
                 self.world.oracle.lock().violate(format!("the final accounting check failed: {error:#}"));
             }
         }

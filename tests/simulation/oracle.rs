@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::{
     event::{EventName, Place, SeenEvent},
     invariants::{
-        completeness::{self, Letters},
+        completeness::{self, DeadLetters},
         cursors::Cursors,
         delivery_order, durability,
         idempotence::Identities,
@@ -65,7 +65,7 @@ impl Oracle {
     }
 
     /// Runs an invariant check and records any violation.
-    pub(crate) fn judge(&mut self, check: impl FnOnce(&mut Self) -> anyhow::Result<()>) {
+    pub(crate) fn verify(&mut self, check: impl FnOnce(&mut Self) -> anyhow::Result<()>) {
         if let Err(broken) = check(self) {
             self.violate(format!("{broken:#}"));
         }
@@ -81,14 +81,19 @@ impl Oracle {
     }
 
     /// Records the outcome that a producer received after `waited`.
-    pub(crate) fn told(&mut self, name: EventName, outcome: &Result<Committed, Refusal>, waited: Duration) {
+    pub(crate) fn record_outcome(
+        &mut self,
+        name: EventName,
+        outcome: &Result<Committed, Refusal>,
+        waited: Duration,
+    ) {
         let committed = match outcome {
             Ok(committed) => committed,
             Err(refusal) => return self.refusals.refuse(name, refusal),
         };
         self.acknowledged.insert(name);
         let place = (committed.partition, committed.offset.0);
-        self.judge(|oracle| match committed.duplicate {
+        self.verify(|oracle| match committed.duplicate {
             true => oracle.refusals.check_duplicate(name, waited),
             false => oracle.identities.acknowledge_as_new(name, place),
         });
@@ -96,7 +101,7 @@ impl Oracle {
     }
 
     /// Records that a producer stopped retrying an event, which may still be stored.
-    pub(crate) fn gave_up(&mut self, name: EventName) {
+    pub(crate) fn abandon(&mut self, name: EventName) {
         self.given_up.insert(name);
     }
 
@@ -118,13 +123,13 @@ impl Oracle {
     /// Checks the rejection that a producer received for reusing an event ID.
     pub(crate) fn conflicted(&mut self, name: EventName, refusal: &Refusal) {
         if let Refusal::Conflict { partition, offset } = refusal {
-            self.judge(|oracle| oracle.identities.check_conflict(name, (*partition, offset.0)));
+            self.verify(|oracle| oracle.identities.check_conflict(name, (*partition, offset.0)));
         }
     }
 
     /// Records that the event is durably stored at `place`.
     fn put(&mut self, name: EventName, place: Place) {
-        self.judge(|oracle| {
+        self.verify(|oracle| {
             oracle.offsets.put(name, place)?;
             oracle.identities.put(name, place)?;
             oracle.refusals.check_stored(name)?;
@@ -141,13 +146,13 @@ impl Oracle {
     pub(crate) fn read(&mut self, partition: u16, log_start: u64, whole: Range<u64>, events: &[SeenEvent]) {
         for event in events {
             let place = (partition, event.offset);
-            self.judge(|_| {
+            self.verify(|_| {
                 offsets::check_retained(place, log_start)?;
                 durability::check_bytes(event, place)
             });
             self.put(event.name, place);
         }
-        self.judge(|_| durability::check_whole(partition, whole, events));
+        self.verify(|_| durability::check_whole(partition, whole, events));
     }
 
     /// Records a request from `node`. Returns `None` if it contains an event that was never published.
@@ -169,12 +174,12 @@ impl Oracle {
             if !name.is_json(body) {
                 self.violate(format!("{path} got {name} as {body}"));
             }
-            self.judge(|oracle| oracle.refusals.check_stored(*name));
+            self.verify(|oracle| oracle.refusals.check_stored(*name));
         }
         let partition = self.partitions[&route.account];
         let tenure = self.ledger.life + takeovers[usize::from(partition)];
         for arrival in self.ledger.request(route, &events, tenure) {
-            self.judge(|oracle| oracle.check_arrival(node, partition, &arrival));
+            self.verify(|oracle| oracle.check_arrival(node, partition, &arrival));
         }
         Some(OpenRequest { route, events, tenure })
     }
@@ -203,15 +208,15 @@ impl Oracle {
     /// Records that a leader reports all events of `route` below `offset` as settled.
     pub(crate) fn settled_below(&mut self, route: Route, offset: u64) {
         let partition = self.partitions[&route.account];
-        self.judge(|oracle| {
+        self.verify(|oracle| {
             oracle.cursors.advance(route, partition, offset, &oracle.offsets, &oracle.ledger)
         });
     }
 
     /// Runs the final checks for `route` once nothing is pending. `due` holds all of its events.
-    pub(crate) fn all_settled(&mut self, route: Route, due: &[EventName], letters: &Letters<'_>) {
-        self.judge(|oracle| completeness::check_all(&oracle.ledger, route, due, letters));
-        self.judge(|oracle| oracle.cursors.check_untaken(&oracle.ledger, route, letters));
+    pub(crate) fn all_settled(&mut self, route: Route, due: &[EventName], dead_letters: &DeadLetters<'_>) {
+        self.verify(|oracle| completeness::check_all(&oracle.ledger, route, due, dead_letters));
+        self.verify(|oracle| oracle.cursors.check_undelivered(&oracle.ledger, route, dead_letters));
     }
 
     /// Checks that a dead letter holds an unmodified event of `route` and has a valid reason. Returns the event.
@@ -234,7 +239,7 @@ impl Oracle {
         if self.identities.places().get(&name).is_some_and(|known| *known != place) {
             self.violate(format!("the dead letter of {name} has the wrong position {place:?}"));
         }
-        self.judge(|oracle| completeness::check_reason(&oracle.ledger, route, name, letter, retention));
+        self.verify(|oracle| completeness::check_reason(&oracle.ledger, route, name, letter, retention));
         Some(name)
     }
 }

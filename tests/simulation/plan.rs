@@ -19,7 +19,7 @@ pub(crate) struct LifePlan {
     end_at: Option<(Moment, End)>,
     disk_fault: Option<DiskFault>,
     /// The time after which a full disk has free space again.
-    pub(crate) room_after_ms: u64,
+    pub(crate) free_space_after_ms: u64,
     /// The maximum number of bytes per read or write, to simulate short transfers.
     transfer_bytes_max: Option<usize>,
     /// The wall clock jumps, in milliseconds.
@@ -57,7 +57,7 @@ enum DiskFault {
 const WELL: &[Mood] = &[Mood::Well];
 const FINE: &[Mood] = &[Mood::Well, Mood::Well, Mood::Shaky];
 /// The receiver has been fixed and accepts the events that it used to reject.
-const MENDED: &[Mood] = &[Mood::Mended];
+const FIXED: &[Mood] = &[Mood::Fixed];
 const STORMY: &[Mood] =
     &[Mood::Well, Mood::Shaky, Mood::Shaky, Mood::Failing, Mood::Throttling, Mood::Hanging, Mood::Refusing];
 /// The receiver is down for the whole life, so the backlog outlasts its retention.
@@ -75,7 +75,7 @@ impl LifePlan {
         let moods = match dice.below(8) {
             _ if dice.chance(retention.away_chance()) => AWAY,
             0..5 => STORMY,
-            5 => MENDED,
+            5 => FIXED,
             _ => FINE,
         };
         let end_at = match dice.below(10) {
@@ -93,7 +93,7 @@ impl LifePlan {
             end_at: end_at.map(|moment| (moment, end.clone())),
             end_after_ms: Some((dice.between(500, retention.life_ms_max()), end)),
             disk_fault: dice.chance(30).then(|| DiskFault::draw(dice)),
-            room_after_ms: dice.between(200, 4_000),
+            free_space_after_ms: dice.between(200, 4_000),
             transfer_bytes_max: dice.chance(10).then_some(4096),
             clock_jumps_ms: clock_jumps(dice, retention.clock_jump_ms_max()),
             pause_ms_max: dice.between(20, 120),
@@ -122,14 +122,14 @@ impl LifePlan {
 
     /// Plans the last life, which has no faults except a flipped bit in the partition `damaged`.
     pub(crate) fn calm(mood: Mood, damaged: Option<u16>) -> Self {
-        let moods = if mood == Mood::Mended { MENDED } else { WELL };
+        let moods = if mood == Mood::Fixed { FIXED } else { WELL };
         Self {
             first_mood: mood,
             moods,
             end_after_ms: None,
             end_at: None,
             disk_fault: None,
-            room_after_ms: 0,
+            free_space_after_ms: 0,
             transfer_bytes_max: None,
             clock_jumps_ms: Vec::new(),
             pause_ms_max: 40,

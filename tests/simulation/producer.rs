@@ -77,7 +77,7 @@ impl Producer {
         }
         match self.world.dice.below(20) {
             0 => self.repeat().await,
-            1 => self.contradict().await,
+            1 => self.publish_conflict().await,
             _ => {}
         }
     }
@@ -103,7 +103,7 @@ impl Producer {
                 state.pending.push(name);
             } else {
                 self.world.count("a producer abandoned an event that may be stored");
-                self.world.oracle.lock().gave_up(name);
+                self.world.oracle.lock().abandon(name);
             }
         }
         if state.pending.is_empty() {
@@ -136,7 +136,7 @@ impl Producer {
         let waited = call.answer(&outcomes);
         for (name, outcome) in batch.iter().zip(&outcomes) {
             world.trace.add(format_args!("outcome {name} {outcome:?}"));
-            world.oracle.lock().told(*name, outcome, waited);
+            world.oracle.lock().record_outcome(*name, outcome, waited);
             if outcome.is_ok() {
                 let mut producers = world.producers.lock();
                 producers[self.index as usize].pending.retain(|pending| pending != name);
@@ -153,7 +153,7 @@ impl Producer {
     }
 
     /// Publishes a different event with the ID of an acknowledged one.
-    async fn contradict(&self) {
+    async fn publish_conflict(&self) {
         let Some(name) = self.any_acknowledged() else { return };
         self.world.count("a different event was published with an existing ID");
         let event = name.encode_as(1);

@@ -28,7 +28,7 @@ pub(crate) const HOST: &str = "receiver.test";
 const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(93, 184, 216, 34)), 80);
 const PIPE_BYTES: usize = 64 << 10;
 /// A response within this time arrives before the node's one-second timeout, which includes connecting.
-const HEARD_WITHIN_MS: u64 = 900;
+const RESPONSE_DEADLINE_MS: u64 = 900;
 
 /// The receiver's current behavior.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) enum Mood {
     /// Promptly accepts everything except poison events.
     Well,
     /// Promptly accepts everything, including poison events.
-    Mended,
+    Fixed,
     /// Accepts most requests, and fails the others in a variety of ways.
     Shaky,
     /// Responds with 503.
@@ -108,7 +108,7 @@ impl Treatment {
     fn answer(&self) -> Answer {
         match self {
             Self::Take { answers, after_ms } => {
-                Answer::Took { heard: *answers && *after_ms < HEARD_WITHIN_MS }
+                Answer::Accepted { heard: *answers && *after_ms < RESPONSE_DEADLINE_MS }
             }
             Self::Refuse(StatusCode::UNPROCESSABLE_ENTITY) => Answer::Rejected,
             Self::Refuse(_) | Self::Close | Self::Hang => Answer::Failed,
@@ -178,19 +178,19 @@ async fn answer(
     Ok(response)
 }
 
-/// Returns `true` for events that the receiver accepts only in [`Mood::Mended`].
+/// Returns `true` for events that the receiver accepts only in [`Mood::Fixed`].
 pub(crate) fn is_poison(id: &str) -> bool {
     xxh3_64(id.as_bytes()).is_multiple_of(61)
 }
 
 fn treatment(world: &World, mood: Mood, ids: &[&str]) -> Treatment {
-    if ids.iter().any(|id| is_poison(id)) && !matches!(mood, Mood::Hanging | Mood::Refusing | Mood::Mended) {
+    if ids.iter().any(|id| is_poison(id)) && !matches!(mood, Mood::Hanging | Mood::Refusing | Mood::Fixed) {
         world.count("the receiver permanently rejected an event");
         return Treatment::Refuse(StatusCode::UNPROCESSABLE_ENTITY);
     }
     let dice = &world.dice;
     match mood {
-        Mood::Well | Mood::Mended => Treatment::Take { answers: true, after_ms: dice.below(10) },
+        Mood::Well | Mood::Fixed => Treatment::Take { answers: true, after_ms: dice.below(10) },
         Mood::Failing => Treatment::Refuse(StatusCode::SERVICE_UNAVAILABLE),
         Mood::Throttling => Treatment::Refuse(StatusCode::TOO_MANY_REQUESTS),
         Mood::Hanging | Mood::Refusing => Treatment::Hang,

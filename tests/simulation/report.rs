@@ -9,7 +9,7 @@ const NAMED_MAX: usize = 20;
 /// The minimum number of cluster seeds for the coverage thresholds to apply.
 const SAMPLE_SEEDS_MIN: u64 = 100;
 /// Each fault class must take effect in at least this percentage of the seeds that drew it.
-const BITTEN_PERCENT_MIN: u64 = 10;
+const EFFECTIVE_PERCENT_MIN: u64 = 10;
 /// The maximum percentage of calls with an unknown outcome. Such calls carry no guarantee that can be checked.
 const UNKNOWN_PERCENT_MAX: u64 = 2;
 /// The minimum percentage of seeds with sufficient coverage, as defined in [`crate::coverage`].
@@ -52,10 +52,10 @@ impl Report {
         for fault in verdict["faults"].as_object().into_iter().flat_map(|faults| faults.keys()) {
             *self.faults.entry(fault.clone()).or_default() += 1;
         }
-        for (class, has_bitten) in verdict["classes"].as_object().into_iter().flatten() {
-            let (drawn, bitten) = self.classes.entry(class.clone()).or_default();
+        for (class, took_effect) in verdict["classes"].as_object().into_iter().flatten() {
+            let (drawn, effective) = self.classes.entry(class.clone()).or_default();
             *drawn += 1;
-            *bitten += u64::from(has_bitten == true);
+            *effective += u64::from(took_effect == true);
         }
         for end in verdict["ends"].as_array().into_iter().flatten().filter_map(Value::as_str) {
             let kind = end.split('(').next().unwrap_or_default();
@@ -76,11 +76,13 @@ impl Report {
         if self.cluster_seeds < SAMPLE_SEEDS_MIN {
             return Vec::new();
         }
-        let rare =
-            self.classes.iter().filter(|(_, (drawn, bitten))| bitten * 100 < drawn * BITTEN_PERCENT_MIN);
+        let rare = self
+            .classes
+            .iter()
+            .filter(|(_, (drawn, effective))| effective * 100 < drawn * EFFECTIVE_PERCENT_MIN);
         let mut weaknesses: Vec<String> = rare
             .map(|(class, _)| {
-                format!("took effect in fewer than {BITTEN_PERCENT_MIN}% of its seeds: {class}")
+                format!("took effect in fewer than {EFFECTIVE_PERCENT_MIN}% of its seeds: {class}")
             })
             .collect();
         if self.unknown_calls * 100 > self.calls * UNKNOWN_PERCENT_MAX {
@@ -111,8 +113,8 @@ impl Report {
             );
             println!("fault classes (seeds where it took effect, of seeds that drew it):");
         }
-        for (class, (drawn, bitten)) in &self.classes {
-            println!("{bitten:>7} of {drawn:>4}  {class}");
+        for (class, (drawn, effective)) in &self.classes {
+            println!("{effective:>7} of {drawn:>4}  {class}");
         }
         println!("number of seeds in which each condition occurred:");
         for (fault, seeds) in &self.faults {

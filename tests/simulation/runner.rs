@@ -91,19 +91,19 @@ impl Runner {
     }
 }
 
-/// Calls `look` with each seed in order, using one thread per CPU, until a call returns `false`.
-fn each(seeds: Range<u64>, look: impl Fn(u64) -> bool + Sync) {
-    let (next, goes_on) = (AtomicU64::new(seeds.start), AtomicBool::new(true));
+/// Calls `visit` with each seed in order, using one thread per CPU, until a call returns `false`.
+fn each(seeds: Range<u64>, visit: impl Fn(u64) -> bool + Sync) {
+    let (next, keep_going) = (AtomicU64::new(seeds.start), AtomicBool::new(true));
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
-                while goes_on.load(Ordering::Relaxed) {
+                while keep_going.load(Ordering::Relaxed) {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     if seed >= seeds.end {
                         return;
                     }
-                    if !look(seed) {
-                        goes_on.store(false, Ordering::Relaxed);
+                    if !visit(seed) {
+                        keep_going.store(false, Ordering::Relaxed);
                     }
                 }
             });

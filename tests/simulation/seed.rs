@@ -26,7 +26,7 @@ const LIE_CHANCE: u64 = 10;
 /// The probability, in percent, that a bit is flipped before the last startup.
 const DAMAGE_CHANCE: u64 = 20;
 /// The probability, in percent, that the receiver accepts previously rejected events in the last life.
-const MENDED_CHANCE: u64 = 50;
+const FIXED_CHANCE: u64 = 50;
 /// The probability, in percent, that delivery progress is replicated at a long interval.
 const LONG_ADVANCE_CHANCE: u64 = 30;
 
@@ -47,7 +47,7 @@ pub(crate) fn run(seed: u64, prints: bool) -> ExitCode {
         } else if number == lives {
             let damaged = ends.last().filter(|_| dice.chance(DAMAGE_CHANCE));
             let damaged = damaged.and_then(|end| damage::flip(&machine.disk.lock(), &dice, end));
-            let mood = if dice.chance(MENDED_CHANCE) { Mood::Mended } else { Mood::Well };
+            let mood = if dice.chance(FIXED_CHANCE) { Mood::Fixed } else { Mood::Well };
             LifePlan::calm(mood, damaged)
         } else if number + 1 == lives && dice.chance(LIE_CHANCE) {
             LifePlan::lying(&dice)
@@ -113,7 +113,7 @@ pub(crate) fn world(
 
 /// Prints the verdict.
 pub(crate) fn report(world: &World, ends: &[End], elapsed_us: u64) -> ExitCode {
-    world.trace.told().for_each(|event| world.count(event));
+    world.trace.logged().for_each(|event| world.count(event));
     let counts = (world.topology == Topology::Cluster).then(|| coverage::counts(world));
     let calls = *world.calls.lock();
     let oracle = world.oracle.lock();
@@ -124,7 +124,7 @@ pub(crate) fn report(world: &World, ends: &[End], elapsed_us: u64) -> ExitCode {
         .faults
         .lock()
         .classes()
-        .map(|(class, has_bitten)| (class.to_owned(), has_bitten.into()))
+        .map(|(class, took_effect)| (class.to_owned(), took_effect.into()))
         .collect();
     let verdict = serde_json::json!({
         "seed": world.seed,

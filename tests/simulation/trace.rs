@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::node::PARTITIONS;
 
 /// The node's log messages that the report counts, each with its description in the report.
-const TOLD: [(&str, &str); 2] = [
+const COUNTED_MESSAGES: [(&str, &str); 2] = [
     ("installed a snapshot", "a replica was filled by a snapshot"),
     ("truncating entries", "entries that no majority had were cut"),
 ];
@@ -35,8 +35,8 @@ struct Running {
     prints: bool,
     /// The current simulated time, in microseconds since the first startup.
     now_us: u64,
-    /// How often each message in [`TOLD`] was logged.
-    told: [u64; TOLD.len()],
+    /// How often each message in [`COUNTED_MESSAGES`] was logged.
+    logged: [u64; COUNTED_MESSAGES.len()],
     takeovers: Takeovers,
 }
 
@@ -47,7 +47,7 @@ impl Trace {
             lines: 0,
             prints,
             now_us: 0,
-            told: [0; TOLD.len()],
+            logged: [0; COUNTED_MESSAGES.len()],
             takeovers: Takeovers::default(),
         };
         Self(Arc::new(Mutex::new(running)))
@@ -71,9 +71,9 @@ impl Trace {
         }
     }
 
-    fn tell(&self, line: &str) {
+    fn count_message(&self, line: &str) {
         let mut running = self.0.lock();
-        for (count, (message, _)) in running.told.iter_mut().zip(TOLD) {
+        for (count, (message, _)) in running.logged.iter_mut().zip(COUNTED_MESSAGES) {
             *count += u64::from(line.contains(message));
         }
         if let Some((_, partition)) = line.split_once(TAKEOVER) {
@@ -82,24 +82,24 @@ impl Trace {
     }
 
     /// Resets the message counts, to exclude what was logged during bootstrap.
-    pub(crate) fn forget_told(&self) {
-        self.0.lock().told = [0; TOLD.len()];
+    pub(crate) fn reset_logged(&self) {
+        self.0.lock().logged = [0; COUNTED_MESSAGES.len()];
     }
 
     /// Returns the descriptions of the counted messages that were logged at least once.
-    pub(crate) fn told(&self) -> impl Iterator<Item = &'static str> {
-        let told = self.0.lock().told;
-        told.into_iter().zip(TOLD).filter(|(count, _)| *count > 0).map(|(_, (_, event))| event)
+    pub(crate) fn logged(&self) -> impl Iterator<Item = &'static str> {
+        let logged = self.0.lock().logged;
+        logged.into_iter().zip(COUNTED_MESSAGES).filter(|(count, _)| *count > 0).map(|(_, (_, event))| event)
     }
 
     /// Returns the number of snapshots that replicas have installed.
     pub(crate) fn snapshots(&self) -> u64 {
-        self.0.lock().told[0]
+        self.0.lock().logged[0]
     }
 
     /// Returns the number of uncommitted tails that replicas have truncated.
     pub(crate) fn truncations(&self) -> u64 {
-        self.0.lock().told[1]
+        self.0.lock().logged[1]
     }
 
     pub(crate) fn takeovers(&self) -> Takeovers {
@@ -124,7 +124,7 @@ impl<S: Subscriber> Layer<S> for TraceLayer {
         event.record(&mut FieldText(&mut text));
         let (level, target) = (*event.metadata().level(), event.metadata().target());
         if level <= Level::DEBUG {
-            self.0.tell(&text);
+            self.0.count_message(&text);
         }
         self.0.add(format_args!("{level} {target}{text}"));
     }

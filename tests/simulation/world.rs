@@ -155,11 +155,11 @@ impl World {
         if log_start > 0 {
             self.count("the log was trimmed");
         }
-        self.oracle.lock().judge(|_| durability::check_trim(partition, log_start, self.retention));
+        self.oracle.lock().verify(|_| durability::check_trim(partition, log_start, self.retention));
     }
 
     /// Counts a dead letter by its reason.
-    pub(crate) fn count_letter(&self, reason: &str) {
+    pub(crate) fn count_dead_letter(&self, reason: &str) {
         self.count(match reason {
             "retention" => "an undelivered event reached the end of its retention",
             "rejected" => "a rejected event became a dead letter",

@@ -76,12 +76,12 @@ impl Producers {
     /// Starts `count` producers. Each starts with one of `clients` and retries with the next one after a failure.
     #[must_use]
     pub fn start(count: usize, event_type: &'static str, clients: Vec<Client>) -> Self {
-        Self::start_at_pace(Duration::ZERO, 1, count, event_type, clients)
+        Self::start_with_delay(Duration::ZERO, 1, count, event_type, clients)
     }
 
     /// Like [`Self::start`], but sends `batch_events` keys per request and waits for `rest` between requests.
     #[must_use]
-    pub fn start_at_pace(
+    pub fn start_with_delay(
         rest: Duration,
         batch_events: usize,
         count: usize,
@@ -146,7 +146,12 @@ impl Producers {
     }
 
     /// Sleeps for `time`, then waits up to `deadline` for `events` more acknowledgements.
-    pub async fn go_on(&self, time: Duration, events: usize, deadline: Duration) -> anyhow::Result<()> {
+    pub async fn wait_for_progress(
+        &self,
+        time: Duration,
+        events: usize,
+        deadline: Duration,
+    ) -> anyhow::Result<()> {
         sleep(time).await;
         self.reach(self.count() + events, deadline).await
     }

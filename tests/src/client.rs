@@ -122,9 +122,11 @@ impl Client {
                 ..ListDeadLettersRequest::default()
             };
             let page = self.0.dead_letters().list_dead_letters(request).await?.into_inner();
-            for letter in page.dead_letters {
-                let event =
-                    letter.event.and_then(|stored| stored.event).context("the dead letter has no event")?;
+            for dead_letter in page.dead_letters {
+                let event = dead_letter
+                    .event
+                    .and_then(|stored| stored.event)
+                    .context("the dead letter has no event")?;
                 events.push(event);
             }
             page_token = page.next_page_token;

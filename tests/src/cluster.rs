@@ -29,7 +29,7 @@ impl Cluster {
                 ("FANFARE_CLUSTER__ADDRESS", address.as_str()),
                 ("FANFARE_LISTEN__PEERS", address.as_str()),
             ]);
-            async move { Node::start_founder(directory, &settings).await }
+            async move { Node::start_initial_member(directory, &settings).await }
         });
         let [first, second, third] =
             <[_; 3]>::try_from(starts.collect::<Vec<_>>()).ok().context("three nodes")?;

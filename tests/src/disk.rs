@@ -29,12 +29,12 @@ impl Disk {
             .stdout(Stdio::piped())
             .spawn()
             .context("run unshare (util-linux)")?;
-        let mut said = String::new();
-        BufReader::new(holder.stdout.take().context("stdout is piped")?).read_line(&mut said)?;
+        let mut text = String::new();
+        BufReader::new(holder.stdout.take().context("stdout is piped")?).read_line(&mut text)?;
         let inside = mount_point.path().strip_prefix("/")?;
         let path = Path::new("/proc").join(holder.id().to_string()).join("root").join(inside);
         let disk = Self { holder, path, mount_point };
-        ensure!(said == "mounted\n", "cannot mount a tmpfs: run this suite as root with CAP_SYS_ADMIN");
+        ensure!(text == "mounted\n", "cannot mount a tmpfs: run this suite as root with CAP_SYS_ADMIN");
         Ok(disk)
     }
 

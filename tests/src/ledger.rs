@@ -25,7 +25,7 @@ pub enum Answer {
     /// Accepted, but the response may have arrived after the node's timeout.
     AcceptedLate,
     /// Accepted, but the node received an error or no response.
-    AcceptedUnheard,
+    AcceptedUnconfirmed,
     /// Rejected permanently.
     Rejected,
     Failed,
@@ -80,10 +80,10 @@ impl Ledger {
     pub fn check_complete(
         &self,
         published: &BTreeSet<EventName>,
-        letters: &BTreeSet<EventName>,
+        dead_letters: &BTreeSet<EventName>,
     ) -> anyhow::Result<()> {
         let accepted = self.accepted();
-        let is_settled = |event: &&EventName| accepted.contains_key(event) || letters.contains(event);
+        let is_settled = |event: &&EventName| accepted.contains_key(event) || dead_letters.contains(event);
         let missing: Vec<_> = published.iter().filter(|event| !is_settled(event)).collect();
         ensure!(missing.is_empty(), "{} events were skipped, first {}", missing.len(), missing[0]);
         let unknown = self.receipts.iter().find(|receipt| !published.contains(&receipt.event));
@@ -110,15 +110,16 @@ impl Ledger {
     }
 
     /// Checks that the dead letters are exactly the events that the receiver rejected and never accepted.
-    pub fn check_letters(&self, letters: &BTreeSet<EventName>) -> anyhow::Result<()> {
+    pub fn check_dead_letters(&self, dead_letters: &BTreeSet<EventName>) -> anyhow::Result<()> {
         let accepted = self.accepted();
-        let both = letters.iter().find(|event| accepted.contains_key(event));
+        let both = dead_letters.iter().find(|event| accepted.contains_key(event));
         ensure!(both.is_none(), "{} was delivered and is a dead letter", both.context("found")?);
         let rejected = self.receipts.iter().filter(|receipt| receipt.answer == Answer::Rejected);
         let rejected: BTreeSet<_> = rejected.map(|receipt| receipt.event).collect();
-        let hasty = letters.difference(&rejected).next();
+        let hasty = dead_letters.difference(&rejected).next();
         ensure!(hasty.is_none(), "{} was dead-lettered but never rejected", hasty.context("found")?);
-        let kept = rejected.iter().find(|event| !letters.contains(event) && !accepted.contains_key(event));
+        let kept =
+            rejected.iter().find(|event| !dead_letters.contains(event) && !accepted.contains_key(event));
         ensure!(kept.is_none(), "{} was rejected but not dead-lettered", kept.context("found")?);
         Ok(())
     }
@@ -128,11 +129,11 @@ impl Ledger {
     /// # Errors
     /// Fails if that number exceeds `window`, or if an event was redelivered without a kill or a late response.
     pub fn check_repeats(&self, window: usize) -> anyhow::Result<usize> {
-        let mut told = BTreeMap::<EventName, &Receipt>::new();
+        let mut confirmed = BTreeMap::<EventName, &Receipt>::new();
         let mut repeats: BTreeMap<u32, BTreeSet<EventName>> = BTreeMap::new();
         for receipt in &self.receipts {
             let Receipt { event, at, life, answer } = *receipt;
-            match told.remove(&event) {
+            match confirmed.remove(&event) {
                 Some(earlier) if earlier.life != life => drop(repeats.entry(life).or_default().insert(event)),
                 Some(earlier) => ensure!(
                     earlier.answer == Answer::AcceptedLate,
@@ -141,7 +142,7 @@ impl Ledger {
                 None => {}
             }
             if matches!(answer, Answer::Accepted | Answer::AcceptedLate) {
-                told.insert(event, receipt);
+                confirmed.insert(event, receipt);
             }
         }
         let most = repeats.values().map(BTreeSet::len).max().unwrap_or_default();
@@ -170,7 +171,7 @@ impl Ledger {
 
 impl Receipt {
     fn is_accepted(&self) -> bool {
-        matches!(self.answer, Answer::Accepted | Answer::AcceptedLate | Answer::AcceptedUnheard)
+        matches!(self.answer, Answer::Accepted | Answer::AcceptedLate | Answer::AcceptedUnconfirmed)
     }
 }
 

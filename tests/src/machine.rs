@@ -61,8 +61,8 @@ pub fn isolate(name: &str, settings: &[(&str, &str)]) -> anyhow::Result<()> {
 pub fn run(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
     let line = || format!("{program} {}", arguments.join(" "));
     let output = Command::new(program).args(arguments).output().with_context(line)?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{}: {}: {}", line(), output.status, said.trim());
+    let text = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}: {}: {}", line(), output.status, text.trim());
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
@@ -97,7 +97,8 @@ impl Machine {
                     ("FANFARE_LISTEN__ADMIN", &admin),
                     ("FANFARE_LISTEN__ALLOW_PLAINTEXT", "true"),
                 ]);
-                let node = Node::start_founder_in(&network, volume.path().join("data"), &settings).await?;
+                let node =
+                    Node::start_initial_member_in(&network, volume.path().join("data"), &settings).await?;
                 anyhow::Ok(Self { node, volume, number })
             }
         };
@@ -111,7 +112,7 @@ impl Machine {
         format!("{}:7071", address(self.number))
     }
 
-    /// Drops all packets from `other` until [`Self::hear_all`] is called.
+    /// Drops all packets from `other` until [`Self::unblock_all`] is called.
     pub fn ignore(&self, other: &Self) -> anyhow::Result<()> {
         self.filter(&[
             "--append",
@@ -125,7 +126,7 @@ impl Machine {
     }
 
     /// Undoes [`Self::ignore`] and returns the number of dropped packets.
-    pub fn hear_all(&self) -> anyhow::Result<u64> {
+    pub fn unblock_all(&self) -> anyhow::Result<u64> {
         let rules = self.filter(&["--list", "INPUT", "--verbose", "--numeric", "--exact"])?;
         self.filter(&["--flush", "INPUT"])?;
         let dropped =

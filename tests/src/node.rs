@@ -95,14 +95,14 @@ impl Node {
     }
 
     /// Starts an initial cluster member, which bootstraps the cluster with the peers listed in `settings`.
-    pub async fn start_founder(directory: PathBuf, settings: &[(&str, &str)]) -> anyhow::Result<Self> {
+    pub async fn start_initial_member(directory: PathBuf, settings: &[(&str, &str)]) -> anyhow::Result<Self> {
         let mut command = Command::new(program()?);
         command.arg("serve").arg("--data-dir").arg(&directory);
         Self::start_with(directory, command, settings).await
     }
 
-    /// Like [`Self::start_founder`], but runs the node in the network namespace `network`.
-    pub async fn start_founder_in(
+    /// Like [`Self::start_initial_member`], but runs the node in the network namespace `network`.
+    pub async fn start_initial_member_in(
         network: &Path,
         directory: PathBuf,
         settings: &[(&str, &str)],

@@ -37,7 +37,7 @@ const PING: &[u8] = b"GET /ping HTTP/1.1\r\nhost: receivers\r\nconnection: close
 pub const SINK_TIMEOUT: Duration = Duration::from_secs(3);
 /// A response that takes this long may miss the sink timeout, which starts before the request is read. This only
 /// happens on an overloaded machine.
-const ANSWER_LATE: Duration = SINK_TIMEOUT.saturating_sub(Duration::from_secs(1));
+const LATE_RESPONSE: Duration = SINK_TIMEOUT.saturating_sub(Duration::from_secs(1));
 
 /// A set of receivers that listen until dropped.
 pub struct Receivers {
@@ -59,7 +59,7 @@ struct Route {
     behaviour: Behaviour,
     ledger: Mutex<Ledger>,
     /// The current second since the start, and the number of events accepted in it.
-    pace: Mutex<(u64, u32)>,
+    rate_window: Mutex<(u64, u32)>,
 }
 
 impl Receivers {
@@ -67,7 +67,7 @@ impl Receivers {
     pub async fn start(seed: u64, behaviours: impl IntoIterator<Item = Behaviour>) -> anyhow::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
-        let route = |behaviour| Route { behaviour, ledger: Mutex::default(), pace: Mutex::default() };
+        let route = |behaviour| Route { behaviour, ledger: Mutex::default(), rate_window: Mutex::default() };
         let shared = Arc::new(Shared {
             started: Instant::now(),
             life: AtomicU32::new(1),
@@ -159,7 +159,7 @@ impl Route {
     fn take(&self, events: &[EventName], life: u32, shared: &Shared) -> (Reply, Range<usize>) {
         let at = shared.started.elapsed();
         let reply = match self.behaviour {
-            Behaviour::Throttles { per_second } if !self.keeps_pace(at, events.len(), per_second) => {
+            Behaviour::Throttles { per_second } if !self.is_within_rate(at, events.len(), per_second) => {
                 Reply::Throttle
             }
             behaviour => behaviour.reply(events, at, &shared.dice),
@@ -174,22 +174,22 @@ impl Route {
     /// Marks receipts whose response was late, because the node is allowed to redeliver those events.
     fn answered(&self, receipts: Range<usize>, now: Duration) {
         for receipt in &mut self.ledger.lock().receipts[receipts] {
-            if receipt.answer == Answer::Accepted && receipt.at + ANSWER_LATE <= now {
+            if receipt.answer == Answer::Accepted && receipt.at + LATE_RESPONSE <= now {
                 receipt.answer = Answer::AcceptedLate;
             }
         }
     }
 
     /// Counts the events towards the current second, or returns `false` if they would exceed the rate limit.
-    fn keeps_pace(&self, at: Duration, events: usize, per_second: u32) -> bool {
-        let mut pace = self.pace.lock();
-        if pace.0 != at.as_secs() {
-            *pace = (at.as_secs(), 0);
+    fn is_within_rate(&self, at: Duration, events: usize, per_second: u32) -> bool {
+        let mut rate_window = self.rate_window.lock();
+        if rate_window.0 != at.as_secs() {
+            *rate_window = (at.as_secs(), 0);
         }
-        let taken = pace.1.saturating_add(u32::try_from(events).unwrap_or(u32::MAX));
+        let taken = rate_window.1.saturating_add(u32::try_from(events).unwrap_or(u32::MAX));
         let keeps = taken <= per_second;
         if keeps {
-            pace.1 = taken;
+            rate_window.1 = taken;
         }
         keeps
     }

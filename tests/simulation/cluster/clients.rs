@@ -15,7 +15,7 @@ use super::{Cluster, member::MemberLife};
 use crate::{node::PARTITIONS, reader};
 
 /// The timeout for each client call.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many of a partition's newest events a reader requests.
 const TAIL_EVENTS: u64 = 12;
 
@@ -27,10 +27,10 @@ impl Cluster {
             sleep(Duration::from_millis(dice.between(5, 150))).await;
             let Some(life) = self.any_member().running() else { continue };
             let partition = u16::try_from(dice.below(PARTITIONS.into())).expect("few partitions");
-            if let Ok(Err(refusal)) = timeout(PATIENCE, self.read_tail(&life, partition)).await
+            if let Ok(Err(refusal)) = timeout(CALL_TIMEOUT, self.read_tail(&life, partition)).await
                 && !life.power.is_off()
             {
-                self.judge_refusal(&life, partition, &refusal);
+                self.check_read_error(&life, partition, &refusal);
             }
         }
     }
@@ -53,7 +53,7 @@ impl Cluster {
     }
 
     /// Checks a failed read. A node may be unavailable, but it must not report that acknowledged events are missing.
-    fn judge_refusal(&self, life: &MemberLife, partition: u16, refusal: &ReadRefusal) {
+    fn check_read_error(&self, life: &MemberLife, partition: u16, refusal: &ReadRefusal) {
         let is_lacking = match refusal {
             ReadRefusal::Read(ReadError::Ahead { .. }) => true,
             ReadRefusal::Read(ReadError::DataLoss { .. }) => !self.is_damaged(life.number),
@@ -87,19 +87,19 @@ impl Cluster {
                 sink_kinds: [].into(),
             };
             let tenant = self.accounts()[0].tenant;
-            let made = timeout(PATIENCE, life.node.control.create_event_type(tenant, settings)).await;
+            let made = timeout(CALL_TIMEOUT, life.node.control.create_event_type(tenant, settings)).await;
             if matches!(made, Ok(Ok(_))) && !life.power.is_off() {
-                self.made_types.lock().push(name);
+                self.created_types.lock().push(name);
             }
             if let Some(life) = self.any_member().running() {
-                drop(timeout(PATIENCE, self.check_catalog(&life)).await);
+                drop(timeout(CALL_TIMEOUT, self.check_catalog(&life)).await);
             }
         }
     }
 
     /// Checks that the node has every event type whose creation was acknowledged.
     pub(super) async fn check_catalog(&self, life: &MemberLife) -> anyhow::Result<()> {
-        let made = self.made_types.lock().clone();
+        let made = self.created_types.lock().clone();
         life.node.catalog.ensure_linearizable().await?;
         let tenant = self.accounts()[0].tenant;
         let missing = made.iter().find(|name| life.node.control.event_type(tenant, name).is_err());

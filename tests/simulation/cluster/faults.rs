@@ -21,10 +21,10 @@ use crate::{coverage, event::ACCOUNTS, node::PARTITIONS, receiver::Mood, retenti
 /// The maximum number of faults per seed. Injection stops earlier once the seed has enough coverage.
 const FAULTS_MAX: usize = 10;
 /// How long a fault that targets a busy leader waits for one.
-const LEADER_PATIENCE_MS: u64 = 100;
+const LEADER_WAIT_MS: u64 = 100;
 /// The simulated time within which a cluster must repair itself.
-const MENDED_WITHIN: Duration = Duration::from_secs(20);
-/// Excludes [`Mood::Mended`]. Two leaders may send the same event, so the receiver must not accept an event that it has
+const REPAIRED_WITHIN: Duration = Duration::from_secs(20);
+/// Excludes [`Mood::Fixed`]. Two leaders may send the same event, so the receiver must not accept an event that it has
 /// previously rejected.
 const MOODS: [Mood; 7] =
     [Mood::Well, Mood::Well, Mood::Shaky, Mood::Failing, Mood::Throttling, Mood::Hanging, Mood::Refusing];
@@ -150,8 +150,8 @@ impl<'a> Injector<'a> {
             *self.cluster.mood.lock() = MOODS[mood];
             let fault = self.draw();
             world.trace.add(format_args!("fault: {}", fault.name()));
-            let has_bitten = fault.inject(self).await?;
-            world.faults.lock().add_drawn(fault.name(), has_bitten);
+            let took_effect = fault.inject(self).await?;
+            world.faults.lock().add_drawn(fault.name(), took_effect);
             self.cluster.network.mend();
         }
         Ok(())
@@ -171,8 +171,8 @@ impl<'a> Injector<'a> {
     async fn victim(&self) -> (usize, bool) {
         let dice = &self.cluster.world.dice;
         let first = usize::try_from(dice.below(self.cluster.members.len() as u64)).expect("few nodes");
-        let patience_ms = if dice.chance(60) { LEADER_PATIENCE_MS } else { 0 };
-        for _ in 0..patience_ms {
+        let wait_ms = if dice.chance(60) { LEADER_WAIT_MS } else { 0 };
+        for _ in 0..wait_ms {
             let mut places =
                 (0..self.cluster.members.len()).map(|place| (first + place) % self.cluster.members.len());
             if let Some(place) =
@@ -187,7 +187,7 @@ impl<'a> Injector<'a> {
 
     /// Returns a partition that `member` leads and that has appends in flight.
     fn led_with_appends(&self, member: &Member) -> Option<PartitionId> {
-        let calls = (0..ACCOUNTS).cycle().zip(self.cluster.world.calls.lock().under_way);
+        let calls = (0..ACCOUNTS).cycle().zip(self.cluster.world.calls.lock().in_flight);
         let accounts = calls.filter(|(_, calls)| *calls > 0).map(|(account, _)| account as usize);
         let mut partitions =
             accounts.map(|account| PartitionId::events(self.cluster.accounts()[account].partition));
@@ -211,10 +211,10 @@ impl<'a> Injector<'a> {
             .map(drop)
     }
 
-    async fn mended(&self, problem: &'static str) -> anyhow::Result<()> {
-        let deadline = Instant::now() + MENDED_WITHIN;
+    async fn wait_for_repair(&self, problem: &'static str) -> anyhow::Result<()> {
+        let deadline = Instant::now() + REPAIRED_WITHIN;
         while let Err(error) = self.cluster.check_members() {
-            ensure!(Instant::now() < deadline, "{problem} within {MENDED_WITHIN:?}: {error:#}");
+            ensure!(Instant::now() < deadline, "{problem} within {REPAIRED_WITHIN:?}: {error:#}");
             sleep(Duration::from_millis(50)).await;
         }
         Ok(())

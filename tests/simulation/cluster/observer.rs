@@ -34,17 +34,17 @@ impl Cluster {
             for life in self.members.iter().filter_map(Member::running) {
                 // The state of a crashed node is meaningless.
                 if !life.power.is_off() {
-                    self.look_at(&life, &mut seen, &mut acting);
+                    self.sample(&life, &mut seen, &mut acting);
                 }
             }
             for (group, nodes) in acting {
-                self.world.oracle.lock().judge(|_| leaders::check_acting(group, &nodes));
+                self.world.oracle.lock().verify(|_| leaders::check_acting(group, &nodes));
             }
             sleep(INTERVAL).await;
         }
     }
 
-    fn look_at(&self, life: &MemberLife, seen: &mut SeenReplicas, acting: &mut BTreeMap<Group, Vec<u64>>) {
+    fn sample(&self, life: &MemberLife, seen: &mut SeenReplicas, acting: &mut BTreeMap<Group, Vec<u64>>) {
         let (node, catalog) = (life.number, &life.node.catalog);
         self.elect(None, *catalog.role().borrow(), node);
         if catalog.leads() {
@@ -69,7 +69,7 @@ impl Cluster {
 
     fn elect(&self, group: Group, role: Role, node: u64) {
         if let Some(term) = role.elected_term() {
-            self.world.oracle.lock().judge(|oracle| oracle.leaders.elect(group, term, node));
+            self.world.oracle.lock().verify(|oracle| oracle.leaders.elect(group, term, node));
         }
     }
 
@@ -99,7 +99,7 @@ impl Cluster {
         let before = seen.insert((node, id), (partition.clone(), positions));
         if let Some((_, before)) = before.filter(|(known, _)| known.is_same_replica(&partition)) {
             let checked = offsets::check_positions(before, positions);
-            self.world.oracle.lock().judge(|_| checked.with_context(|| format!("{id} at node {node}")));
+            self.world.oracle.lock().verify(|_| checked.with_context(|| format!("{id} at node {node}")));
         }
     }
 }

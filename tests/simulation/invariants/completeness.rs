@@ -8,18 +8,18 @@ use fanfare_delivery::DeadLetter;
 use crate::{event::EventName, ledger::Ledger, retention::Retention, setup::Route};
 
 /// The listed dead letters of one subscription, with their reasons.
-pub(crate) type Letters<'a> = BTreeMap<EventName, &'a str>;
+pub(crate) type DeadLetters<'a> = BTreeMap<EventName, &'a str>;
 
-/// Checks that every event in `due` was accepted, is listed in `letters`, or was purged.
+/// Checks that every event in `due` was accepted, is listed in `dead_letters`, or was purged.
 pub(crate) fn check_all(
     ledger: &Ledger,
     route: Route,
     due: &[EventName],
-    letters: &Letters<'_>,
+    dead_letters: &DeadLetters<'_>,
 ) -> anyhow::Result<()> {
     for name in due {
         let event = ledger.event(route, *name);
-        let is_settled = event.is_taken() || event.is_purged || letters.contains_key(name);
+        let is_settled = event.is_accepted() || event.is_purged || dead_letters.contains_key(name);
         ensure!(is_settled, "{} never received {name}, which is {:?}", route.path, event.fate);
     }
     Ok(())
@@ -27,10 +27,14 @@ pub(crate) fn check_all(
 
 /// Checks that the node did not dead-letter an event that it had successfully delivered. The exception is a `retention`
 /// dead letter after a crash, because the crash may have lost the record of the delivery.
-pub(crate) fn check_untaken(ledger: &Ledger, route: Route, letters: &Letters<'_>) -> anyhow::Result<()> {
-    for (name, reason) in letters {
-        let Some(heard_in) = ledger.event(route, *name).heard_in else { continue };
-        let is_excused = *reason == "retention" && ledger.may_be_forgotten(heard_in);
+pub(crate) fn check_undelivered(
+    ledger: &Ledger,
+    route: Route,
+    dead_letters: &DeadLetters<'_>,
+) -> anyhow::Result<()> {
+    for (name, reason) in dead_letters {
+        let Some(confirmed_in) = ledger.event(route, *name).confirmed_in else { continue };
+        let is_excused = *reason == "retention" && ledger.may_be_forgotten(confirmed_in);
         ensure!(is_excused, "{} accepted {name}, which was also dead-lettered: {reason}", route.path);
     }
     Ok(())
@@ -69,12 +73,12 @@ mod tests {
     fn detects_missing_last_event_of_key() {
         let events = [0, 1].map(|number| EventName { account: 0, key: 0, number });
         let (mut ledger, route) = (Ledger::default(), ROUTES[0]);
-        for (event, answer) in events.into_iter().zip([Answer::Took { heard: true }, Answer::Failed]) {
+        for (event, answer) in events.into_iter().zip([Answer::Accepted { heard: true }, Answer::Failed]) {
             ledger.request(route, &[event], 1);
             ledger.answered(route, &[event], 1, answer);
         }
-        check_all(&ledger, route, &events, &Letters::from([(events[1], "rejected")])).unwrap();
-        let missed = check_all(&ledger, route, &events, &Letters::new()).unwrap_err();
+        check_all(&ledger, route, &events, &DeadLetters::from([(events[1], "rejected")])).unwrap();
+        let missed = check_all(&ledger, route, &events, &DeadLetters::new()).unwrap_err();
         assert!(missed.to_string().contains("never received"));
     }
 }

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use fanfare_model::Offset;
 use fanfare_partition::{Attachment, CursorRecord};
 
-use super::{completeness::Letters, offsets::Offsets};
+use super::{completeness::DeadLetters, offsets::Offsets};
 use crate::{event::EventName, ledger::Ledger, setup::Route};
 
 /// A subscription's cursor, as reported by its leaders.
@@ -14,7 +14,7 @@ use crate::{event::EventName, ledger::Ledger, setup::Route};
 struct Cursor {
     settled_below: u64,
     /// The events that the receiver had not accepted when the cursor passed them.
-    untaken: Vec<EventName>,
+    undelivered: Vec<EventName>,
 }
 
 /// The cursors, keyed by the subscription's URL path.
@@ -39,21 +39,21 @@ impl Cursors {
             route.path
         );
         let passed = offsets.events(partition, before..settled_below).filter(|name| route.matches(*name));
-        cursor.untaken.extend(passed.filter(|name| !ledger.event(route, *name).is_taken()));
+        cursor.undelivered.extend(passed.filter(|name| !ledger.event(route, *name).is_accepted()));
         Ok(())
     }
 
-    /// Checks that every undelivered event that the cursor passed is in `letters`, or was redriven or purged.
-    pub(crate) fn check_untaken(
+    /// Checks that every undelivered event that the cursor passed is in `dead_letters`, or was redriven or purged.
+    pub(crate) fn check_undelivered(
         &self,
         ledger: &Ledger,
         route: Route,
-        letters: &Letters<'_>,
+        dead_letters: &DeadLetters<'_>,
     ) -> anyhow::Result<()> {
-        for name in self.0.get(route.path).into_iter().flat_map(|cursor| &cursor.untaken) {
+        for name in self.0.get(route.path).into_iter().flat_map(|cursor| &cursor.undelivered) {
             let event = ledger.event(route, *name);
-            let had_letter = letters.contains_key(name) || event.is_redriven || event.is_purged;
-            ensure!(had_letter, "the cursor of {} passed {name} before it was settled", route.path);
+            let was_dead_lettered = dead_letters.contains_key(name) || event.is_redriven || event.is_purged;
+            ensure!(was_dead_lettered, "the cursor of {} passed {name} before it was settled", route.path);
         }
         Ok(())
     }
@@ -79,9 +79,9 @@ mod tests {
         offsets.put(name, (0, 0)).unwrap();
         cursors.advance(route, 0, 1, &offsets, &ledger).unwrap();
         ledger.request(route, &[name], 1);
-        ledger.answered(route, &[name], 1, Answer::Took { heard: true });
-        assert!(cursors.check_untaken(&ledger, route, &Letters::new()).is_err());
-        cursors.check_untaken(&ledger, route, &Letters::from([(name, "retention")])).unwrap();
+        ledger.answered(route, &[name], 1, Answer::Accepted { heard: true });
+        assert!(cursors.check_undelivered(&ledger, route, &DeadLetters::new()).is_err());
+        cursors.check_undelivered(&ledger, route, &DeadLetters::from([(name, "retention")])).unwrap();
         assert!(cursors.advance(route, 0, 0, &offsets, &ledger).is_err());
     }
 }

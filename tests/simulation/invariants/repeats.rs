@@ -22,8 +22,8 @@ impl Repeats {
 
     pub(crate) fn add(&mut self, arrival: &Arrival) -> anyhow::Result<()> {
         let Arrival { path, name, tenure, before, .. } = *arrival;
-        ensure!(before.heard_in != Some(tenure), "{name} was redelivered to {path} without a crash");
-        if let Some(earlier) = before.heard_in.filter(|_| !before.is_redriven) {
+        ensure!(before.confirmed_in != Some(tenure), "{name} was redelivered to {path} without a crash");
+        if let Some(earlier) = before.confirmed_in.filter(|_| !before.is_redriven) {
             let count = self.0.entry((path, earlier)).or_default();
             *count += 1;
             ensure!(*count <= WINDOW_EVENTS, "{count} events were redelivered to {path} after a crash");
@@ -35,7 +35,7 @@ impl Repeats {
 /// Checks that nothing is redelivered after the previous tenure ended with a graceful shutdown.
 pub(crate) fn check_after_stop(arrival: &Arrival) -> anyhow::Result<()> {
     let Arrival { path, name, tenure, before, .. } = *arrival;
-    let is_repeat = !before.is_redriven && before.heard_in.is_some_and(|of| of + 1 == tenure);
+    let is_repeat = !before.is_redriven && before.confirmed_in.is_some_and(|of| of + 1 == tenure);
     ensure!(!is_repeat, "{name} was redelivered to {path} after a graceful shutdown");
     Ok(())
 }
@@ -56,7 +56,7 @@ mod tests {
             (0..).take(count).try_for_each(|number| {
                 let events = [EventName { account: 0, key: 0, number }];
                 let arrival = ledger.request(route, &events, tenure)[0];
-                ledger.answered(route, &events, tenure, Answer::Took { heard: true });
+                ledger.answered(route, &events, tenure, Answer::Accepted { heard: true });
                 repeats.add(&arrival)
             })
         };

@@ -19,7 +19,7 @@ fn ledger() -> Ledger {
         (1, event(2, 0), Answer::Rejected),
         (1, event(2, 1), Answer::Accepted),
         (2, event(1, 1), Answer::Accepted),
-        (2, event(2, 1), Answer::AcceptedUnheard),
+        (2, event(2, 1), Answer::AcceptedUnconfirmed),
         (2, event(2, 1), Answer::Accepted),
         (2, event(1, 2), Answer::Accepted),
     ];
@@ -36,7 +36,7 @@ fn published() -> BTreeSet<EventName> {
     [event(1, 0), event(1, 1), event(1, 2), event(2, 0), event(2, 1)].into()
 }
 
-fn letters() -> BTreeSet<EventName> {
+fn dead_letters() -> BTreeSet<EventName> {
     [event(2, 0)].into()
 }
 
@@ -55,9 +55,9 @@ fn assert_found<T: fmt::Debug>(found: anyhow::Result<T>, expected: &str) {
 #[test]
 fn correct_ledger_passes_every_check() {
     let ledger = ledger();
-    ledger.check_complete(&published(), &letters()).unwrap();
+    ledger.check_complete(&published(), &dead_letters()).unwrap();
     ledger.check_order().unwrap();
-    ledger.check_letters(&letters()).unwrap();
+    ledger.check_dead_letters(&dead_letters()).unwrap();
     assert_eq!(ledger.check_repeats(WINDOW).unwrap(), 2);
     ledger.check_silences(&[silence(9, 10)], &BTreeMap::new()).unwrap();
     assert_eq!((ledger.accepted().len(), ledger.repeats()), (4, 3));
@@ -67,11 +67,11 @@ fn correct_ledger_passes_every_check() {
 fn detects_skipped_and_unpublished_events() {
     let mut skipped = ledger();
     skipped.receipts.pop();
-    assert_found(skipped.check_complete(&published(), &letters()), "skipped, first 1-2");
+    assert_found(skipped.check_complete(&published(), &dead_letters()), "skipped, first 1-2");
     assert_found(ledger().check_complete(&published(), &BTreeSet::new()), "skipped, first 2-0");
     let mut known = published();
     known.remove(&event(1, 0));
-    assert_found(ledger().check_complete(&known, &letters()), "not published");
+    assert_found(ledger().check_complete(&known, &dead_letters()), "not published");
 }
 
 #[test]
@@ -84,10 +84,10 @@ fn detects_out_of_order_delivery() {
 
 #[test]
 fn detects_incorrect_dead_letters() {
-    let with = |extra| letters().into_iter().chain([extra]).collect();
-    assert_found(ledger().check_letters(&with(event(1, 0))), "1-0 was delivered and is a dead letter");
-    assert_found(ledger().check_letters(&with(event(1, 9))), "never rejected");
-    assert_found(ledger().check_letters(&BTreeSet::new()), "not dead-lettered");
+    let with = |extra| dead_letters().into_iter().chain([extra]).collect();
+    assert_found(ledger().check_dead_letters(&with(event(1, 0))), "1-0 was delivered and is a dead letter");
+    assert_found(ledger().check_dead_letters(&with(event(1, 9))), "never rejected");
+    assert_found(ledger().check_dead_letters(&BTreeSet::new()), "not dead-lettered");
 }
 
 #[test]

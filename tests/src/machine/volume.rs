@@ -107,7 +107,7 @@ impl Volume {
         !is_there
     }
 
-    /// Makes every write to the device, and any sync that waits for it, fail with EIO until [`Self::take_writes`].
+    /// Makes every write to the device, and any sync that waits for it, fail with EIO until [`Self::restore_writes`].
     pub fn fail_writes(&self) -> anyhow::Result<()> {
         // Shrinking the device would not work: ext4 treats a block past the end as an out-of-memory condition, and the
         // sync hangs indefinitely.
@@ -115,7 +115,7 @@ impl Volume {
     }
 
     /// Undoes [`Self::fail_writes`] on an unmounted volume. A seal cannot be removed, so this copies the image.
-    pub fn take_writes(&mut self) -> anyhow::Result<()> {
+    pub fn restore_writes(&mut self) -> anyhow::Result<()> {
         let copy = Image::new()?;
         run("cp", &["--sparse=always", &self.image.path(), &copy.path()])?;
         self.image = copy;
@@ -142,7 +142,7 @@ impl Volume {
     }
 
     /// Frees the space that [`Self::fill`] allocated.
-    pub fn make_room(&self) -> anyhow::Result<()> {
+    pub fn free_space(&self) -> anyhow::Result<()> {
         fs::remove_file(self.mount_point.join(BALLAST))?;
         // Sync the directory. Otherwise the next power loss would restore the file.
         Ok(File::open(&self.mount_point)?.sync_all()?)

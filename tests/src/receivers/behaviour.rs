@@ -11,19 +11,19 @@ use crate::{
 };
 
 /// The key whose events [`Behaviour::Rejects`] always rejects.
-const REFUSED_KEY: u32 = 0;
+const REJECTED_KEY: u32 = 0;
 /// The delay between the fragments of a fragmented response.
 const DRIP: Duration = Duration::from_millis(2);
-const LARGE_ANSWER_BYTES: usize = 1 << 20;
+const LARGE_RESPONSE_BYTES: usize = 1 << 20;
 
 /// How a receiver handles requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behaviour {
-    TakesAll,
+    AcceptsAll,
     /// Responds after 10 to 100 ms.
     Slow,
     /// Responds with a 1 MiB body.
-    AnswersAtLength,
+    LargeResponse,
     /// Responds with 503 to half of the requests.
     Unavailable,
     /// Never responds to 3% of the requests.
@@ -35,7 +35,7 @@ pub enum Behaviour {
     /// Accepts everything, but responds with 500 to 30% of the requests.
     Lies,
     /// Receives batches, and responds with 503 to 20% of them.
-    TakesBatches,
+    AcceptsBatches,
     /// Accepts `per_second` events per second, and responds to the rest with 429 and `Retry-After: 1`.
     Throttles {
         per_second: u32,
@@ -47,22 +47,22 @@ pub enum Behaviour {
 impl Behaviour {
     /// Returns `true` if this receiver never accepts `event`.
     #[must_use]
-    pub fn refuses(self, event: EventName) -> bool {
-        self == Self::Rejects && event.key == REFUSED_KEY
+    pub fn always_rejects(self, event: EventName) -> bool {
+        self == Self::Rejects && event.key == REJECTED_KEY
     }
 
     pub(super) fn reply(self, events: &[EventName], at: Duration, dice: &Dice) -> Reply {
         match self {
             Self::Slow => Reply::Late { after: Duration::from_millis(10 + dice.below(91)) },
-            Self::AnswersAtLength => Reply::Large,
+            Self::LargeResponse => Reply::Large,
             Self::Unavailable if dice.happens(50) => Reply::Fail { status: 503 },
             Self::Hangs if dice.happens(3) => Reply::Hang,
             Self::Drips => Reply::Drip { way: dice.below(4) },
             Self::Resets if dice.happens(20) => Reply::Reset { takes: dice.happens(50) },
             Self::Lies if dice.happens(30) => Reply::Lie,
-            Self::TakesBatches if dice.happens(20) => Reply::Fail { status: 503 },
+            Self::AcceptsBatches if dice.happens(20) => Reply::Fail { status: 503 },
             Self::Rejects if at.as_secs() % 10 == 9 => Reply::Fail { status: 410 },
-            Self::Rejects if events.iter().any(|event| self.refuses(*event)) => Reply::Reject,
+            Self::Rejects if events.iter().any(|event| self.always_rejects(*event)) => Reply::Reject,
             _ => Reply::Take,
         }
     }
@@ -87,7 +87,7 @@ impl Reply {
     pub(super) fn answer(self) -> Answer {
         match self {
             Self::Take | Self::Late { .. } | Self::Large | Self::Drip { .. } => Answer::Accepted,
-            Self::Lie | Self::Reset { takes: true } => Answer::AcceptedUnheard,
+            Self::Lie | Self::Reset { takes: true } => Answer::AcceptedUnconfirmed,
             Self::Reject => Answer::Rejected,
             Self::Fail { .. } | Self::Throttle | Self::Hang | Self::Reset { takes: false } => Answer::Failed,
         }
@@ -102,9 +102,9 @@ impl Reply {
                 connection.status(200, "").await?;
             }
             Self::Large => {
-                let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {LARGE_ANSWER_BYTES}\r\n\r\n");
+                let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {LARGE_RESPONSE_BYTES}\r\n\r\n");
                 connection.write(head.as_bytes()).await?;
-                connection.write(&vec![b'x'; LARGE_ANSWER_BYTES]).await?;
+                connection.write(&vec![b'x'; LARGE_RESPONSE_BYTES]).await?;
             }
             Self::Drip { way } => return drip(connection, way, dice).await,
             Self::Lie => connection.status(500, "").await?,

@@ -9,7 +9,7 @@ use super::Injector;
 use crate::{damage, world::End};
 
 /// How long to wait for an injected I/O error to stop the node.
-const FAILURE_PATIENCE: Duration = Duration::from_secs(2);
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fails a write, a sync or any other operation with EIO. Restarts the node if it exits as a result.
 pub(super) async fn fail_call(injector: &Injector<'_>) -> anyhow::Result<bool> {
@@ -23,13 +23,13 @@ pub(super) async fn fail_call(injector: &Injector<'_>) -> anyhow::Result<bool> {
         1 => memory.fail_sync(passing, Failure::Io),
         _ => memory.fail_call(passing, Failure::Io),
     }
-    match timeout(FAILURE_PATIENCE, life.power.off()).await {
+    match timeout(FAILURE_TIMEOUT, life.power.off()).await {
         Ok(end) => restart(injector, place, end).await?,
         // Restart the node to clear the pending error, which would otherwise occur during a later fault.
         Err(_) if memory.has_fault() => restart(injector, place, End::Kill).await?,
         Err(_) => {}
     }
-    injector.mended("the node did not recover from an I/O error").await?;
+    injector.wait_for_repair("the node did not recover from an I/O error").await?;
     cluster.damage_ends();
     Ok(life.disk.failures() > before)
 }
@@ -80,7 +80,7 @@ pub(super) async fn damage(injector: &Injector<'_>) -> anyhow::Result<bool> {
     cluster.world.trace.add(format_args!("damage of {partition:?} at node {}", member.number()));
     cluster.damage_begins(member.number());
     injector.start(&[member]).await?;
-    injector.mended("a damaged replica was not replaced").await?;
+    injector.wait_for_repair("a damaged replica was not replaced").await?;
     cluster.damage_ends();
     Ok(partition.is_some())
 }

@@ -8,24 +8,24 @@ use tokio::time::Instant;
 use super::Injector;
 
 pub(super) async fn cut_off(injector: &Injector<'_>) -> bool {
-    let (place, has_bitten) = injector.victim().await;
+    let (place, took_effect) = injector.victim().await;
     let number = injector.cluster.members[place].number();
     injector.others(number).for_each(|other| injector.cluster.network.cut(number, other));
     injector.pause(100, 4_000).await;
-    has_bitten
+    took_effect
 }
 
 /// Drops either all incoming or all outgoing messages of one node.
 pub(super) async fn cut_one_way(injector: &Injector<'_>) -> bool {
     let cluster = injector.cluster;
-    let (place, has_bitten) = injector.victim().await;
+    let (place, took_effect) = injector.victim().await;
     let (number, hears) = (cluster.members[place].number(), cluster.world.dice.chance(50));
     for other in injector.others(number) {
         let (from, to) = if hears { (number, other) } else { (other, number) };
         cluster.network.cut_one_way(from, to);
     }
     injector.pause(100, 4_000).await;
-    has_bitten
+    took_effect
 }
 
 /// Isolates a leader until a new one has overwritten the entries that it could not replicate.

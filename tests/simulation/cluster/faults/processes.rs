@@ -10,7 +10,7 @@ use fanfare_raft::{Role, memory::LinkFaults};
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Injector, MENDED_WITHIN, leads, leads_events};
+use super::{Injector, REPAIRED_WITHIN, leads, leads_events};
 use crate::{
     cluster::member::Member,
     disk::{Losses, Moment, SEGMENTS},
@@ -20,18 +20,18 @@ use crate::{
 };
 
 /// How long a power loss that targets a sync waits for one.
-const SYNC_PATIENCE: Duration = Duration::from_secs(2);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 const DAY_MS: u64 = 86_400_000;
 /// A leader does not follow a wall clock that is off by more than this.
 const CLOCK_OFF_MS: u64 = 500;
 
 /// Kills one or more nodes simultaneously.
 pub(super) async fn kill(injector: &Injector<'_>) -> anyhow::Result<bool> {
-    let (first, has_bitten) = injector.victim().await;
+    let (first, took_effect) = injector.victim().await;
     let dice = &injector.cluster.world.dice;
     let count = if dice.chance(60) { 1 } else { usize::try_from(dice.between(2, 3)).expect("few nodes") };
     crash(injector, first, count, End::Kill).await?;
-    Ok(has_bitten)
+    Ok(took_effect)
 }
 
 /// Cuts the power of `count` machines simultaneously, usually just before the first one syncs events.
@@ -54,7 +54,7 @@ pub(super) async fn tear_write(injector: &Injector<'_>) -> anyhow::Result<bool> 
 async fn lose_power_before_sync(injector: &Injector<'_>, place: usize) {
     let (life, passing) = (injector.life(place), injector.cluster.world.dice.below(10));
     life.disk.end_at(Moment::BeforeSync { part: SEGMENTS, passing }, End::PowerLoss);
-    drop(timeout(SYNC_PATIENCE, life.power.off()).await);
+    drop(timeout(SYNC_TIMEOUT, life.power.off()).await);
 }
 
 /// Stops `count` nodes simultaneously, starting at index `first`, and restarts them. Returns what each disk lost.
@@ -110,7 +110,7 @@ pub(super) async fn crash_between(injector: &Injector<'_>) -> anyhow::Result<boo
     injector.pause(200, 500).await;
     cluster.network.cut(cluster.members[leader].number(), cluster.members[other].number());
     injector.pause(800, 1_600).await;
-    let has_bitten = leads(&cluster.members[leader], chosen);
+    let took_effect = leads(&cluster.members[leader], chosen);
     let between = &cluster.members[between];
     between.end(cluster, End::Kill).await?;
     if dice.chance(70) {
@@ -120,7 +120,7 @@ pub(super) async fn crash_between(injector: &Injector<'_>) -> anyhow::Result<boo
     injector.start(&[between]).await?;
     injector.pause(100, 500).await;
     cluster.is_quiet.store(false, Ordering::Relaxed);
-    Ok(has_bitten)
+    Ok(took_effect)
 }
 
 /// Keeps a node down until the others have trimmed the entries that it is missing.
@@ -153,7 +153,7 @@ pub(super) async fn replace(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let helper = cluster.members[(place + 1) % cluster.members.len()]
         .running()
         .context("the other nodes should be running")?;
-    let deadline = Instant::now() + MENDED_WITHIN;
+    let deadline = Instant::now() + REPAIRED_WITHIN;
     let expected = loop {
         let old = BrokerId(lost.number());
         let replaced = helper.node.catalog.replace_broker(old, &format!("place-{place}")).await;
@@ -176,7 +176,7 @@ pub(super) async fn replace(injector: &Injector<'_>) -> anyhow::Result<bool> {
         injector.pause(0, 600).await;
         crash(injector, place + 2, 1, End::PowerLoss).await?;
     }
-    injector.mended("a lost node is not replaced").await?;
+    injector.wait_for_repair("a lost node was not replaced").await?;
     Ok(true)
 }
 
