@@ -63,7 +63,7 @@ impl OutputRecord for v1::Sink {
         let described = fanfare_api::sink_kind(self).map(|(kind, settings)| {
             let mut candidates = settings
                 .fields()
-                .filter(|(field, _)| field.is_required() || field.format() == StringFormat::Url);
+                .filter(|(field, _)| field.is_mandatory() || field.format() == StringFormat::Url);
             let destination = candidates.find_map(|(_, value)| value.as_str());
             (kind.name().to_owned(), destination.unwrap_or_default().to_owned())
         });

@@ -98,7 +98,7 @@ fn validate_message(
             }
         } else if message.has_field(&field) && message.get_field(&field).as_str() != Some("") {
             validate_value(&path, &field, message.get_field_mut(&field), old.as_deref())?;
-        } else if field.is_required() {
+        } else if field.is_mandatory() {
             return Err(ConfigError::new(path, "is required"));
         } else {
             message.clear_field(&field);

@@ -86,7 +86,7 @@ impl Flag {
         if self.field.kind() == Kind::Bool {
             argument = argument.num_args(0..=1).default_missing_value("true");
         }
-        if self.field.is_required() && !is_update && self.parents.len() == 1 {
+        if self.field.is_mandatory() && !is_update && self.parents.len() == 1 {
             argument = match &self.file_name {
                 Some(file_name) => argument.required_unless_present(&**file_name),
                 None => argument.required(true),

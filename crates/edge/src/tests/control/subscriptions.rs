@@ -431,7 +431,6 @@ async fn a_request_with_an_id_is_carried_out_once() {
             ..wanted(&sink.id, &["paid"])
         }),
         request_id: "deploy-1".to_owned(),
-        ..Default::default()
     };
     let first = answer(client.create_subscription(request("a"))).await.unwrap().subscription.unwrap();
     let repeat = answer(client.create_subscription(request("a"))).await.unwrap().subscription.unwrap();

@@ -84,7 +84,6 @@ async fn a_type_is_named_only_for_its_kinds_of_sinks() {
     let once = v1::CreateSubscriptionRequest {
         subscription: Some(choice(&sink, "old.*")),
         request_id: "once".to_owned(),
-        ..Default::default()
     };
     answer(caller.subscriptions.clone().create_subscription(once.clone())).await.unwrap();
     let status = v1::EventTypeStatus::Restricted.into();
