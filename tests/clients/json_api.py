@@ -60,7 +60,7 @@ class JsonApi(unittest.TestCase):
         validate(self.curl("GET", "openapi.json"))
         self.create_dead_letter()
         dead_letter = self.curl("GET", "dead-letters")["deadLetters"][0]["id"]
-        redrive = self.curl("POST", "subscriptions/orders/dead-letters/purge", {"filter": {"reasons": ["expired"]}})["id"]
+        redrive = self.curl("POST", "subscriptions/orders/dead-letters/purge", {"filter": {"reasons": ["attempts_exhausted"]}})["id"]
         key = self.curl("POST", "api-keys", {"role": "ROLE_READER"})["apiKey"]["id"]
         account = self.curl("POST", "accounts", {"name": "acme"})["id"]
 

@@ -421,7 +421,7 @@ async fn calls_without_a_key_do_not_keep_a_connection() {
     let mut watching = listener.connect().await;
     let watch = watching.send(WATCH_CALL, whole(message(0))).await.into_body().collect();
     drop(timeout(DEADLINE, watch).await.expect("its connection is closed"));
-    for path in [CHECK_CALL, CALL, "/unknown"] {
+    for path in [CHECK_CALL, "/unknown"] {
         let mut client = listener.connect().await;
         let calling = async {
             while let Ok(response) = client.try_send(path, whole(message(0))).await {

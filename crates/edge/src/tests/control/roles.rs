@@ -104,7 +104,8 @@ impl Objects {
         let subscription = answer(owner.subscriptions.clone().create_subscription(request)).await.unwrap();
         let key = new_key(&node.catalog, owner.tenant.account(), Role::Reader).await;
         let key = node.catalog.authenticate(&key).unwrap().key().to_string();
-        let subaccount = node.catalog.create_subaccount(owner.tenant.account(), &sink).await.unwrap();
+        let subaccount =
+            node.catalog.create_subaccount(owner.tenant.account(), &format!("for {sink}")).await.unwrap();
         let (subscription, subaccount) = (subscription.subscription.unwrap().id, subaccount.id.to_string());
         let purge = PurgeDeadLettersRequest { subscription_id: subscription.clone(), ..Default::default() };
         let redrive =
@@ -244,7 +245,7 @@ impl Objects {
             "RotateApiKey" => RotateApiKeyRequest { id: key.clone(), ..Default::default() }.encode_to_vec(),
             "RevokeApiKey" => RevokeApiKeyRequest { id: key.clone(), ..Default::default() }.encode_to_vec(),
             "CreateAccount" => {
-                let account = Some(Account { name: key.clone(), ..Account::default() });
+                let account = Some(Account { name: format!("for {key}"), ..Account::default() });
                 CreateAccountRequest { account, ..Default::default() }.encode_to_vec()
             }
             "DeleteAccount" => DeleteAccountRequest { id: subaccount.clone() }.encode_to_vec(),
