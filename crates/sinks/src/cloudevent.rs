@@ -17,7 +17,7 @@ use crate::{Delivery, Failure};
 pub(crate) enum EncodeError {
     #[error("the stored event is malformed: {0}")]
     Malformed(#[from] EventError),
-    #[error("the attribute name {0:?} is reserved or not made of a-z and 0-9")]
+    #[error("the attribute name {0:?} is reserved or contains characters other than a-z and 0-9")]
     AttributeName(String),
     #[error("the attribute {0:?} is a time outside the years -9999 to 9999")]
     Time(String),

@@ -82,7 +82,7 @@ impl Kinesis {
             Ok(Some(Ok(output))) => answer::by_record(&output, count, self.access.answer_text()),
             Ok(Some(Err(error))) => vec![answer::for_all(&error, count, self.access.answer_text()); count],
             Err(_) => {
-                let why = Failure::new(Failure::TIMEOUT, "no answer in time");
+                let why = Failure::new(Failure::TIMEOUT, "the request timed out");
                 vec![Outcome::Retry { after: None, why }; count]
             }
         }
@@ -127,7 +127,9 @@ fn encode(index: usize, delivery: &Delivery) -> Result<Record, Failure> {
     let key = partition_key(&event, delivery);
     let bytes = data.len() + key.len();
     if bytes > RECORD_BYTES_MAX {
-        let message = format!("the record has {bytes} bytes with its key, a stream takes {RECORD_BYTES_MAX}");
+        let message = format!(
+            "the record has {bytes} bytes including its partition key, but the Kinesis limit is {RECORD_BYTES_MAX}"
+        );
         return Err(Failure::new(Failure::TOO_LARGE, &message));
     }
     let entry = PutRecordsRequestEntryBuilder::default()

@@ -37,7 +37,9 @@ pub fn decode(config: &SinkConfig) -> Result<Kind, ConfigError> {
     let document = format!("{{{:?}:{{{}}}}}", config.kind, members.join(","));
     let (sink, _) = json::parse_patch(&v1::Sink::descriptor(), document.as_bytes())
         .map_err(|error| ConfigError::new(error.field, error.problem))?;
-    v1::Sink::from_dynamic(&sink).kind.ok_or_else(|| ConfigError::new(&config.kind, "is not a kind of sink"))
+    v1::Sink::from_dynamic(&sink)
+        .kind
+        .ok_or_else(|| ConfigError::new(&config.kind, "is not a known sink kind"))
 }
 
 /// Returns stored settings as a response shows them, or `None` if [`decode`] fails.

@@ -51,7 +51,7 @@ pub(super) async fn list(call: &Call) -> Result<TwilioResponse, TwilioError> {
     if let Some(status) =
         status.filter(|status| !["initialized", "validating", "active", "failed"].contains(status))
     {
-        return Err(TwilioError::invalid(format!("Status: {status:?} is no status of a sink")));
+        return Err(TwilioError::invalid(format!("Status: {status:?} is not a valid sink status")));
     }
     let all = ListRequest { after: None, limit: usize::MAX };
     let subscriptions = call.control.list_subscriptions(call.tenant, &all)?.items;
@@ -132,7 +132,7 @@ fn kind(name: &str, configuration: &str) -> Result<Kind, TwilioError> {
     let unreadable = |error| wrong(format!("SinkConfiguration: {error}"));
     // Serde would take the fields from an array, too.
     if !configuration.trim_start().starts_with('{') {
-        return Err(wrong("SinkConfiguration: is no JSON object".to_owned()));
+        return Err(wrong("SinkConfiguration: must be a JSON object".to_owned()));
     }
     match name {
         "webhook" => {
@@ -166,7 +166,7 @@ fn kind(name: &str, configuration: &str) -> Result<Kind, TwilioError> {
                 serde_json::from_str(configuration).map_err(unreadable)?;
             Ok(Kind::Segment(SegmentSink { write_key: Some(write_key), ..SegmentSink::default() }))
         }
-        _ => Err(wrong(format!("SinkType: {name:?} is not served, use webhook, kinesis or segment"))),
+        _ => Err(wrong(format!("SinkType: {name:?} is not supported; use webhook, kinesis or segment"))),
     }
 }
 

@@ -109,7 +109,7 @@ impl AccountBudget {
         timeout(self.budget.wait_max, permit).await.map_err(|_| {
             Failure::new(
                 Failure::CONNECTION_BUDGET,
-                "the account's sinks have as many connections open as they may: shorten the timeouts of sinks that hang",
+                "the account has reached its limit of open sink connections: shorten the timeouts of unresponsive sinks",
             )
         })
     }
@@ -136,7 +136,7 @@ impl AccountBudget {
         let (answer, answered) = oneshot::channel();
         let lookup = NameLookup { host: host.to_owned(), port, held: Some((permit, answer)) };
         self.budget.environment.start_worker("dns", Box::new(lookup))?;
-        answered.await.map_err(|_| io::Error::other("the look-up ended without an answer"))?
+        answered.await.map_err(|_| io::Error::other("the DNS lookup ended without a result"))?
     }
 }
 

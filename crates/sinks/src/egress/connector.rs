@@ -45,7 +45,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 pub(crate) enum DialError {
     #[error("the destination's address is not allowed")]
     Forbidden,
-    #[error("resolve the destination's name")]
+    #[error("cannot resolve the destination's host name")]
     Resolve(#[source] io::Error),
     #[error("connect")]
     Connect(#[source] io::Error),

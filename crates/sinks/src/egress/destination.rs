@@ -22,11 +22,13 @@ pub(crate) enum UrlError {
     Scheme(String),
     #[error("uses plain http, which this deployment does not allow; use https")]
     PlainHttp,
-    #[error("has a fragment, which is never sent; remove it from '#' on")]
+    #[error("has a fragment, which is never sent; remove the '#' and everything after it")]
     Fragment,
-    #[error("uses port {0}, which is not allowed; use 443 or one from 1024 up")]
+    #[error("uses port {0}, which is not allowed; use port 443 or a port of 1024 or higher")]
     Port(u16),
-    #[error("names an address that is not allowed; use a public host, or let the operator allow its network")]
+    #[error(
+        "points to an address that is not allowed; use a public host, or ask the operator to allow its network"
+    )]
     Address,
 }
 

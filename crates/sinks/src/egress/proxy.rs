@@ -40,15 +40,15 @@ pub enum ProxyUrlError {
 /// The reason that the proxy gives no connection to a destination.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProxyError {
-    #[error("no connection to the operator's proxy: {}", .0.kind())]
+    #[error("cannot connect to the operator's proxy: {}", .0.kind())]
     Unreachable(#[source] io::Error),
-    #[error("the operator's proxy does not answer as an HTTP proxy does")]
+    #[error("the operator's proxy returned an invalid HTTP response")]
     NoProxy,
-    #[error("the operator's proxy does not take the node's credentials ({0})")]
+    #[error("the operator's proxy rejected the node's credentials ({0})")]
     Credentials(StatusCode),
-    #[error("the operator's proxy does not reach the destination ({0})")]
+    #[error("the operator's proxy could not reach the destination ({0})")]
     NotReached(StatusCode),
-    #[error("the operator's proxy refuses the destination ({0})")]
+    #[error("the operator's proxy denied access to the destination ({0})")]
     Refused(StatusCode),
 }
 

@@ -37,7 +37,7 @@ impl SystemRoots {
             let errors = loaded.errors;
             tracing::warn!(
                 ?errors,
-                "found no certificate authorities; https sinks fail until SSL_CERT_FILE is set and the node restarted"
+                "no CA certificates found; https sinks will fail until you set SSL_CERT_FILE and restart the node"
             );
         }
         let roots = Arc::new(roots);
@@ -89,7 +89,7 @@ pub(crate) fn problem(error: &io::Error) -> Option<String> {
                 "the receiver's certificate is not valid yet"
             }
             CertificateError::UnknownIssuer => {
-                "the receiver's certificate is signed by nobody whom the sink trusts"
+                "the receiver's certificate is not signed by a CA that the sink trusts"
             }
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
                 "the receiver's certificate is not valid for the destination's host"
@@ -97,23 +97,23 @@ pub(crate) fn problem(error: &io::Error) -> Option<String> {
             other => return Some(format!("the receiver's certificate is not valid: {other}")),
         },
         Error::AlertReceived(AlertDescription::CertificateRequired | AlertDescription::NoCertificate) => {
-            "the receiver asks for a client certificate"
+            "the receiver requires a client certificate"
         }
         Error::AlertReceived(AlertDescription::CertificateExpired) => {
-            "the receiver says that the client certificate has expired"
+            "the receiver reports that the client certificate has expired"
         }
         Error::AlertReceived(AlertDescription::CertificateRevoked) => {
-            "the receiver says that the client certificate is revoked"
+            "the receiver reports that the client certificate is revoked"
         }
         Error::AlertReceived(AlertDescription::UnknownCA) => {
-            "the receiver does not trust the authority of the client certificate"
+            "the receiver does not trust the CA that issued the client certificate"
         }
         Error::AlertReceived(
             AlertDescription::BadCertificate
             | AlertDescription::UnsupportedCertificate
             | AlertDescription::CertificateUnknown
             | AlertDescription::AccessDenied,
-        ) => "the receiver refuses the client certificate",
+        ) => "the receiver rejected the client certificate",
         other => return Some(other.to_string()),
     };
     Some(problem.to_owned())

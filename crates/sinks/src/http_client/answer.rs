@@ -55,16 +55,17 @@ impl From<RequestError> for Outcome {
             RequestError::Dial(error) => down(dial_failure(&error)),
             RequestError::NoPermit(why) => down(why),
             RequestError::Withheld => Self::Withheld,
-            RequestError::Timeout => retry(Failure::new(Failure::TIMEOUT, "no answer in time")),
+            RequestError::Timeout => retry(Failure::new(Failure::TIMEOUT, "the request timed out")),
             RequestError::Lost(error) if error.is_parse() || error.is_parse_too_large() => {
-                down(Failure::new(Failure::PROTOCOL, &format!("the answer is not usable HTTP: {error}")))
+                down(Failure::new(Failure::PROTOCOL, &format!("the response is not valid HTTP: {error}")))
             }
             RequestError::Lost(error) if let Some(problem) = refused_handshake(&error) => {
                 down(Failure::new(Failure::TLS, &problem))
             }
-            RequestError::Lost(error) => {
-                retry(Failure::new(Failure::CONNECTION_LOST, &format!("no answer: {error}")))
-            }
+            RequestError::Lost(error) => retry(Failure::new(
+                Failure::CONNECTION_LOST,
+                &format!("the connection was lost before a response arrived: {error}"),
+            )),
         }
     }
 }
@@ -105,9 +106,11 @@ fn outcome(status: StatusCode, after: Option<Duration>, excerpt: &[u8]) -> Outco
     };
     let mut message = status.to_string();
     if status.is_redirection() {
-        message.push_str(": redirects are not followed, correct the destination");
+        message.push_str(": redirects are not followed; correct the destination");
     } else if status == StatusCode::GONE {
-        message.push_str(": the receiver says that it is gone for good, correct the destination or delete the subscription");
+        message.push_str(
+            ": the endpoint was permanently removed; correct the destination or delete the subscription",
+        );
     } else if !excerpt.is_empty() {
         message.push_str(": ");
         message.push_str(&String::from_utf8_lossy(excerpt));
@@ -138,7 +141,9 @@ fn retry_after(headers: &HeaderMap, now: i64) -> Option<Duration> {
 fn dial_failure(error: &DialError) -> Failure {
     match error {
         DialError::Forbidden => Failure::new(Failure::ADDRESS_FORBIDDEN, &error.to_string()),
-        DialError::Resolve(_) => Failure::new(Failure::DNS, "the destination's name does not resolve"),
+        DialError::Resolve(_) => {
+            Failure::new(Failure::DNS, "the destination's host name could not be resolved")
+        }
         DialError::Connect(cause) => Failure::new(Failure::CONNECT, &cause.kind().to_string()),
         DialError::Proxy(cause) => Failure::new(Failure::PROXY, &cause.to_string()),
         DialError::Timeout(_) => Failure::new(Failure::CONNECT, &error.to_string()),

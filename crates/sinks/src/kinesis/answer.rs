@@ -18,7 +18,7 @@ use crate::{
 pub(super) fn by_record(output: &PutRecordsOutput, count: usize, text: AnswerText) -> Vec<Outcome> {
     let results = output.records();
     if results.len() != count {
-        let message = format!("the service answered for {} of {count} records", results.len());
+        let message = format!("Kinesis returned results for {} of {count} records", results.len());
         return vec![retry(Failure::new(Failure::PROTOCOL, &message)); count];
     }
     results.iter().map(|result| record_outcome(result, text)).collect()
@@ -37,7 +37,7 @@ fn record_outcome(result: &PutRecordsResultEntry, text: AnswerText) -> Outcome {
 fn said(code: &str, message: Option<&str>, text: AnswerText) -> String {
     match text {
         AnswerText::Shown => format!("{code}: {}", message.unwrap_or("no message")),
-        AnswerText::Hidden => "the endpoint answered with an error".to_owned(),
+        AnswerText::Hidden => "the endpoint returned an error".to_owned(),
     }
 }
 
@@ -47,7 +47,7 @@ fn said(code: &str, message: Option<&str>, text: AnswerText) -> String {
 pub(super) fn for_all(error: &SdkError<PutRecordsError>, count: usize, text: AnswerText) -> Outcome {
     let answered = match error {
         SdkError::ServiceError(answered) => answered,
-        SdkError::TimeoutError(_) => return retry(Failure::new(Failure::TIMEOUT, "no answer in time")),
+        SdkError::TimeoutError(_) => return retry(Failure::new(Failure::TIMEOUT, "the request timed out")),
         _ => return Outcome::SinkDown { after: None, why: no_answer(error) },
     };
     let (status, error) = (answered.raw().status().as_u16(), answered.err());
@@ -88,18 +88,18 @@ fn no_answer(error: &SdkError<PutRecordsError>) -> Failure {
     if let Some(dial) = dial_error(error) {
         return match dial {
             DialError::Forbidden => Failure::new(Failure::ADDRESS_FORBIDDEN, &dial.to_string()),
-            _ => Failure::new(Failure::DNS, "the endpoint's name does not resolve"),
+            _ => Failure::new(Failure::DNS, "the endpoint's host name could not be resolved"),
         };
     }
     match error {
         SdkError::DispatchFailure(failure) if failure.is_io() || failure.is_timeout() => {
-            Failure::new(Failure::CONNECT, "no connection to the endpoint")
+            Failure::new(Failure::CONNECT, "cannot connect to the endpoint")
         }
         SdkError::DispatchFailure(_) | SdkError::ConstructionFailure(_) => Failure::new(
             Failure::CREDENTIALS,
-            &format!("no credentials for the stream: {}", root_cause(error)),
+            &format!("cannot obtain credentials for the stream: {}", root_cause(error)),
         ),
-        _ => Failure::new(Failure::PROTOCOL, "the answer is not one of the Kinesis service"),
+        _ => Failure::new(Failure::PROTOCOL, "the response is not a valid Kinesis response"),
     }
 }
 

@@ -199,7 +199,7 @@ fn role(
         return Err(ConfigError::new(
             "kinesis.role_arn",
             format!(
-                "is not the ARN of a role beside the stream; write it as arn:{}:iam::ACCOUNT:role/NAME",
+                "is not the ARN of an IAM role in the stream's AWS partition; write it as arn:{}:iam::ACCOUNT:role/NAME",
                 stream.partition
             ),
         ));
@@ -207,7 +207,7 @@ fn role(
     if config.external_id.as_ref().is_some_and(|id| !is_external_id(id)) {
         return Err(ConfigError::new(
             "kinesis.external_id",
-            "is not 2 to 1224 letters, digits or one of + = , . @ : / - _",
+            "must be 2 to 1224 characters long and contain only letters, digits and + = , . @ : / - _",
         ));
     }
     Ok(Some(Role { arn: arn.clone(), external_id: config.external_id.clone() }))
@@ -225,8 +225,8 @@ fn no_role(config: &KinesisSink, policy: &EgressPolicy) -> Result<Option<Role>, 
     if !policy.allow_node_credentials {
         return Err(ConfigError::new(
             "kinesis.role_arn",
-            "is required: name a role of the stream's owner that trusts this node, best with an \
-                      external_id, or let the operator set sinks.kinesis.allow_node_credentials",
+            "is required: specify a role in the stream's account that trusts this node, preferably with an \
+                      external_id, or ask the operator to set sinks.kinesis.allow_node_credentials",
         ));
     }
     Ok(None)
@@ -243,7 +243,7 @@ fn endpoint(config: &KinesisSink, policy: &EgressPolicy) -> Result<Option<Endpoi
     }
     let wrong = |problem| ConfigError::new("kinesis.endpoint_override", problem);
     if policy.proxy.is_some() {
-        let problem = "is not possible here: this deployment's sinks go through a proxy; leave it out";
+        let problem = "is not supported because this deployment's sinks use a proxy; remove it";
         return Err(wrong(problem.to_owned()));
     }
     let url = parse_url(&config.endpoint_override, policy).map_err(|error| wrong(error.to_string()))?;

@@ -193,7 +193,7 @@ async fn words_of_a_private_endpoint_are_hidden_from_the_owner() {
         for host in ["127.0.0.1", "localhost"] {
             let endpoint = config(&format!("http://{host}:{}", service.address().port()));
             let outcomes = sink(&endpoint, &private).attempt(vec![delivery(1)], &always).await;
-            assert_eq!(why(&outcomes[0]).message, "the endpoint answered with an error");
+            assert_eq!(why(&outcomes[0]).message, "the endpoint returned an error");
             let outcomes = sink(&endpoint, &dev()).attempt(vec![delivery(1)], &always).await;
             assert!(why(&outcomes[0]).message.contains("Secret"));
         }

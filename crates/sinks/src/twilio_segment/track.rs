@@ -50,12 +50,14 @@ pub(super) fn encode(delivery: &Delivery, user_id_pointer: Option<&str>) -> Resu
         serde_json::from_slice(&json).map_err(|error| unfit(&error.to_string()))?;
     let properties = members.remove("data");
     if members.contains_key("data_base64") || properties.is_some_and(|data| !data.get().starts_with('{')) {
-        return Err(unfit("the data is no JSON object, as the properties of a Track call are"));
+        return Err(unfit("the event data must be a JSON object to be sent as Track properties"));
     }
     let user = match (user_id_pointer, event.text_attribute("subject")) {
         (Some(pointer), _) => {
             let id = properties.and_then(|data| user_id(data, pointer));
-            TrackedUser::UserId(id.ok_or_else(|| unfit(&format!("the data has no user id at {pointer}")))?)
+            TrackedUser::UserId(
+                id.ok_or_else(|| unfit(&format!("the event data has no user ID at {pointer}")))?,
+            )
         }
         (None, Some(subject)) => TrackedUser::UserId(subject.to_owned()),
         (None, None) => TrackedUser::AnonymousId(event.id),
@@ -71,7 +73,8 @@ pub(super) fn encode(delivery: &Delivery, user_id_pointer: Option<&str>) -> Resu
     };
     let call = serde_json::to_string(&call).expect("a call has only text keys");
     if call.len() > CALL_BYTES_MAX {
-        let message = format!("the Track call has {} bytes, Segment takes {CALL_BYTES_MAX}", call.len());
+        let message =
+            format!("the Track call has {} bytes, but the Segment limit is {CALL_BYTES_MAX}", call.len());
         return Err(Failure::new(Failure::TOO_LARGE, &message));
     }
     Ok(call)

@@ -25,7 +25,7 @@ pub(super) fn credentials(config: &WebhookSink, origin: &Uri) -> Result<TlsCrede
         (CERTIFICATE, !config.client_certificate.is_empty()),
     ] {
         if is_given && is_plain {
-            return Err(ConfigError::new(field, "is for https, and the destination is plain http"));
+            return Err(ConfigError::new(field, "requires https, but the destination uses plain http"));
         }
     }
     let authorities = (!config.ca_certificates.is_empty()).then(|| authorities(&config.ca_certificates));
@@ -54,7 +54,7 @@ pub(super) fn expired(expires: Option<Timestamp>, now_ms: u64) -> Option<Failure
     let date =
         i64::try_from(expires.0).ok().and_then(|millis| jiff::Timestamp::from_millisecond(millis).ok());
     let date = date.map(|date| format!(" on {date}")).unwrap_or_default();
-    let message = format!("the client certificate expired{date}: give the sink a new one");
+    let message = format!("the client certificate expired{date}: update the sink with a new certificate");
     Some(Failure::new(Failure::TLS, &message))
 }
 
@@ -63,7 +63,7 @@ fn authorities(pem: &str) -> Result<RootCertStore, ConfigError> {
     for certificate in certificates(AUTHORITIES, pem)? {
         roots.add(certificate).map_err(|error| {
             let problem =
-                format!("has a certificate that cannot be trusted ({error}): give X.509 v3 certificates");
+                format!("has a certificate that cannot be trusted ({error}): use X.509 v3 certificates");
             ConfigError::new(AUTHORITIES, problem)
         })?;
     }
@@ -72,12 +72,13 @@ fn authorities(pem: &str) -> Result<RootCertStore, ConfigError> {
 
 fn certified_key(chain: &str, key: &str) -> Result<CertifiedKey, ConfigError> {
     let chain = certificates(CERTIFICATE, chain)?;
-    let unusable = "is not a private key that can be used: give an RSA, ECDSA or Ed25519 key in PEM, without a passphrase";
+    let unusable = "is not a supported private key: use an RSA, ECDSA or Ed25519 key in PEM format, without a passphrase";
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| ConfigError::new(KEY, unusable))?;
     CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| match error {
-        Error::InconsistentKeys(_) => {
-            ConfigError::new(KEY, "is not the key of webhook.client_certificate: give both anew")
-        }
+        Error::InconsistentKeys(_) => ConfigError::new(
+            KEY,
+            "does not match webhook.client_certificate: provide a matching certificate and key",
+        ),
         Error::InvalidCertificate(_) => {
             ConfigError::new(CERTIFICATE, "has a certificate that is not X.509 v3")
         }
@@ -88,14 +89,17 @@ fn certified_key(chain: &str, key: &str) -> Result<CertifiedKey, ConfigError> {
 fn certificates(field: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     // Certificates are shown in answers.
     if pem.contains("PRIVATE KEY") {
-        return Err(ConfigError::new(field, "holds a private key: give it as webhook.client_key alone"));
+        return Err(ConfigError::new(
+            field,
+            "contains a private key: put the key only in webhook.client_key",
+        ));
     }
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     match certificates {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         _ => Err(ConfigError::new(
             field,
-            "is not PEM: give texts from -----BEGIN CERTIFICATE----- to -----END CERTIFICATE-----",
+            "is not PEM: include everything from -----BEGIN CERTIFICATE----- to -----END CERTIFICATE-----",
         )),
     }
 }

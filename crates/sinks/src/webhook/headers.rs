@@ -48,23 +48,26 @@ pub(super) fn add(headers: &mut HeaderMap, own: &[WebhookHeader]) -> Result<(), 
     if own.len() > HEADERS_MAX
         || own.iter().any(|header| header.name.len() + header.value.len() > HEADER_BYTES_MAX)
     {
-        return Err(wrong(format!("are too large; give at most {HEADERS_MAX} of {HEADER_BYTES_MAX} bytes")));
+        return Err(wrong(format!(
+            "exceeds the limit of {HEADERS_MAX} headers of {HEADER_BYTES_MAX} bytes each"
+        )));
     }
     for WebhookHeader { name: text, value } in own {
         let name = HeaderName::try_from(text).ok().filter(|name| is_allowed(name.as_str()));
         let name = name.ok_or_else(|| wrong(format!(
-            "has {text:?}; use authorization, a name that ends in key or token, or one with x- that no proxy obeys"
+            "cannot include {text:?}; use authorization, a name that ends in key or token, or an x- name that does not control proxies"
         )))?;
         let is_printable =
             |value: &&str| !value.is_empty() && value.bytes().all(|byte| (b' '..=b'~').contains(&byte));
         let value =
             Some(value.as_str()).filter(is_printable).and_then(|value| HeaderValue::from_str(value).ok());
-        let mut value =
-            value.ok_or_else(|| wrong(format!("has no usable value of {name}; give printable ASCII")))?;
+        let mut value = value.ok_or_else(|| {
+            wrong(format!("has a missing or invalid value for {name}; use printable ASCII"))
+        })?;
         value.set_sensitive(true);
         if headers.insert(name, value).is_some() {
             return Err(wrong(format!(
-                "has {text}, which the destination's user gives too; leave out one of them"
+                "includes {text}, which conflicts with the credentials in the destination URL; remove one of them"
             )));
         }
     }

@@ -22,8 +22,10 @@ pub(super) fn of_json(event: &[u8]) -> Result<Vec<u8>, Failure> {
     }
     let query = query.finish();
     if query.len() > QUERY_BYTES_MAX {
-        let message =
-            format!("the event takes {} bytes of a URL, GET has {QUERY_BYTES_MAX}: use POST", query.len());
+        let message = format!(
+            "the event needs a query string of {} bytes, but the limit for GET is {QUERY_BYTES_MAX}: use POST",
+            query.len()
+        );
         return Err(Failure::new(Failure::TOO_LARGE, &message));
     }
     Ok(query.into_bytes())

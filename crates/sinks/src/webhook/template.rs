@@ -62,7 +62,7 @@ impl RequestTemplate {
         let unsendable = || {
             ConfigError::new(
                 "webhook.destination",
-                "has characters that HTTP cannot carry; percent-encode them",
+                "contains characters that are not valid in an HTTP request; percent-encode them",
             )
         };
         let host = &url[Position::BeforeHost..Position::AfterPort];
@@ -143,7 +143,8 @@ fn ascii(value: &str) -> HeaderValue {
 
 fn check_ranges(config: &WebhookSink) -> Result<(), ConfigError> {
     if config.batch_events && config.method() == WebhookMethod::Get {
-        let problem = "needs a body, which GET has not; use POST, or send single events".to_owned();
+        let problem =
+            "is not supported with GET, which has no request body; use POST or disable batching".to_owned();
         return Err(ConfigError::new("webhook.batch_events", problem));
     }
     if config.batch_events && !(1..=BATCH_EVENTS_MAX).contains(&config.batch_events_max) {
@@ -165,7 +166,7 @@ fn signer(secret: &str) -> Result<Signer, ConfigError> {
     Signer::new(secret).ok_or_else(|| {
         ConfigError::new(
             "webhook.signing_secret",
-            "is not whsec_ followed by base64 of 24 to 64 bytes; leave it out to get a generated one",
+            "must be whsec_ followed by 24 to 64 bytes in base64; omit it to generate a secret",
         )
     })
 }

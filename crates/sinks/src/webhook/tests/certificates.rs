@@ -84,7 +84,7 @@ async fn receiver_is_always_verified_against_the_authorities_of_the_sink() {
     let (own, other) = (Authority::new("own"), Authority::new("other"));
     for (certificate, trusted, problem) in [
         (own.issue("localhost", 2099), &own, None),
-        (own.issue("localhost", 2099), &other, Some("is signed by nobody whom the sink trusts")),
+        (own.issue("localhost", 2099), &other, Some("is not signed by a CA that the sink trusts")),
         (own.issue("internal.example", 2099), &own, Some("is not valid for the destination's host")),
         (own.issue("localhost", 2020), &own, Some("has expired")),
     ] {
@@ -120,8 +120,8 @@ async fn client_certificate_is_shown_and_its_refusal_is_an_outage_with_a_reason(
         };
         assert_eq!(attempt(showing(Some(&authority.issue("sink", 2099)))).await, Outcome::OK);
         for (certificate, problem) in [
-            (Some(other.issue("sink", 2099)), "does not trust the authority of the client certificate"),
-            (None, if version.version == TLS13.version { "asks for a client certificate" } else { "" }),
+            (Some(other.issue("sink", 2099)), "does not trust the CA that issued the client certificate"),
+            (None, if version.version == TLS13.version { "requires a client certificate" } else { "" }),
         ] {
             let outcome = attempt(showing(certificate.as_ref())).await;
             assert!(matches!(outcome, Outcome::SinkDown { .. }), "{outcome:?}");
@@ -131,7 +131,8 @@ async fn client_certificate_is_shown_and_its_refusal_is_an_outage_with_a_reason(
         let connections = receiver.connections();
         let outcome = attempt(showing(Some(&authority.issue("sink", 2020)))).await;
         assert!(matches!(outcome, Outcome::SinkDown { .. }), "{outcome:?}");
-        let problem = "the client certificate expired on 2020-01-01T00:00:00Z: give the sink a new one";
+        let problem =
+            "the client certificate expired on 2020-01-01T00:00:00Z: update the sink with a new certificate";
         assert_eq!((why(&outcome).class, why(&outcome).message.as_str()), (Failure::TLS, problem));
         assert_eq!((receiver.requests().len(), receiver.connections()), (1, connections));
     }
@@ -168,7 +169,7 @@ fn certificates_that_cannot_be_used_name_their_field() {
         (pair("no PEM", &key), "client_certificate", "BEGIN CERTIFICATE"),
         (pair(no_certificate, &key), "client_certificate", "X.509"),
         (pair(&both, &key), "client_certificate", "private key"),
-        (pair(&chain, &other_key), "client_key", "not the key of webhook.client_certificate"),
+        (pair(&chain, &other_key), "client_key", "does not match webhook.client_certificate"),
         (pair(&chain, &chain), "client_key", "PEM"),
         (pair(&chain, &encrypted), "client_key", "without a passphrase"),
     ] {

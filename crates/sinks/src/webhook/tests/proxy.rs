@@ -54,13 +54,13 @@ async fn proxy_that_resolves_names_gets_them_and_no_forbidden_address() {
 async fn refusal_of_the_proxy_is_an_outage_and_no_answer_of_the_receiver() {
     let receiver = Receiver::answering(200).await;
     for (status, problem) in [
-        ("HTTP/1.1 403 No", "the operator's proxy refuses the destination (403 Forbidden)"),
+        ("HTTP/1.1 403 No", "the operator's proxy denied access to the destination (403 Forbidden)"),
         (
             "HTTP/1.1 407 No",
-            "the operator's proxy does not take the node's credentials (407 Proxy Authentication Required)",
+            "the operator's proxy rejected the node's credentials (407 Proxy Authentication Required)",
         ),
-        ("HTTP/1.0 502 No", "the operator's proxy does not reach the destination (502 Bad Gateway)"),
-        ("SSH-2.0", "the operator's proxy does not answer as an HTTP proxy does"),
+        ("HTTP/1.0 502 No", "the operator's proxy could not reach the destination (502 Bad Gateway)"),
+        ("SSH-2.0", "the operator's proxy returned an invalid HTTP response"),
     ] {
         let proxy = Proxy::answering(status).await;
         let policy = through(EgressProxy::new(&proxy.url()).unwrap(), dev());
@@ -73,6 +73,6 @@ async fn refusal_of_the_proxy_is_an_outage_and_no_answer_of_the_receiver() {
     let gone = EgressProxy::new(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
     drop(listener);
     let outcome = attempt_one(&sink_under(&config(&receiver.url()), through(gone, dev()))).await;
-    assert_eq!(why(&outcome).message, "no connection to the operator's proxy: connection refused");
+    assert_eq!(why(&outcome).message, "cannot connect to the operator's proxy: connection refused");
     assert_eq!(receiver.connections(), 0);
 }
