@@ -1,4 +1,4 @@
-//! Sinks: a destination and the way to deliver to it. Desired state; the crate `sinks` acts on it.
+//! The desired state of a sink: its destination and delivery settings. The `sinks` crate acts on it.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{AccountId, SinkId, Timestamp};
 
-/// A destination of one account.
+/// A destination for an account's events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Sink {
@@ -20,23 +20,23 @@ pub struct Sink {
     pub delivery: DeliverySettings,
     pub created: Timestamp,
     pub updated: Timestamp,
-    /// Catalog's revision at the last change.
+    /// The catalog revision of the last change.
     pub revision: u64,
 }
 
-/// Pace and retries of the requests to a sink; the node's configuration decides what is absent.
+/// The rate and retry settings of a sink. Unset values default to the node's configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DeliverySettings {
-    /// Most requests at once, of all nodes; a node's own limit holds, too.
+    /// The maximum number of concurrent requests across all nodes. Each node's own limit also applies.
     pub concurrency_max: Option<u32>,
-    /// Most requests per second, of all nodes; none is no limit.
+    /// The maximum number of requests per second across all nodes, or `None` for no limit.
     pub requests_per_second_max: Option<u32>,
-    /// Upper bound of the delay before the first retry of an event.
+    /// The maximum delay before an event's first retry.
     pub retry_initial_ms: Option<u64>,
-    /// Upper bound of the delay between two tries of an event.
+    /// The maximum delay between two attempts to deliver an event.
     pub retry_max_ms: Option<u64>,
-    /// Tries of an event that fails alone before it becomes a dead letter.
+    /// The number of attempts before an event that fails while others succeed is dead-lettered.
     pub attempts_max: Option<u32>,
     /// The requested timeout. Use [`Self::timeout`] for the effective one.
     pub timeout_ms: Option<u64>,
@@ -53,14 +53,15 @@ impl DeliverySettings {
     }
 }
 
-/// The rules by which a sink's failures are judged.
+/// The rules that decide when a failed event is dead-lettered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DeliveryProfile {
-    /// An event is given up only when the sink is known to take others.
+    /// Dead-letters an event only while the sink accepts other events.
     #[default]
     Standard,
-    /// As Twilio's Event Streams: an event is given up at the first 3xx or 4xx but 429, and after four hours.
+    /// Matches Twilio Event Streams: dead-letters an event on its first 3xx or 4xx response other than 429, or after
+    /// four hours.
     Twilio,
 }
 
@@ -110,7 +111,7 @@ impl Secret {
         Self(text)
     }
 
-    /// The text itself, for signing or for showing once to its owner.
+    /// Returns the plain text, for signing or for showing it to its owner once.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.0

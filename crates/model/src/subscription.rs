@@ -1,4 +1,4 @@
-//! Subscriptions: event types of one account, at a pinned schema version, for one sink.
+//! Subscriptions, which route an account's events of selected types to a sink.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{AccountId, Offset, SinkId, SubscriptionId, Timestamp};
 
-/// A choice of event types for one sink.
+/// A rule that delivers events of selected types to one sink.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Subscription {
@@ -17,69 +17,70 @@ pub struct Subscription {
     pub name: Option<String>,
     pub description: String,
     pub sink: SinkId,
-    /// Sinks that keep the events from before a repoint, the oldest first.
+    /// Previous sinks that still receive the events from before a sink change, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier_sinks: Vec<EarlierSink>,
-    /// At least one; a type is named once.
+    /// The selected event types. There is at least one, and no duplicates.
     pub types: Vec<SubscribedType>,
-    /// Events of the account's subaccounts are chosen too, of those made later as well. Never changes.
+    /// Whether events of the account's subaccounts, including future ones, are also selected. Immutable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub includes_subaccounts: bool,
     pub paused: bool,
-    /// Where delivery begins in each partition it is attached to.
+    /// Where delivery starts in each partition that the subscription is attached to.
     pub start: StartAt,
-    /// Raised by everything that makes old delivery state invalid: creation and seek.
+    /// Increases whenever earlier delivery state becomes invalid, that is, on creation and on each seek.
     pub epoch: u64,
     pub created: Timestamp,
     pub updated: Timestamp,
-    /// Rises with every change; the spec revision.
+    /// The spec revision, which increases with every change.
     pub revision: u64,
 }
 
-/// The sink of a subscription up to a repoint. Its events go to the next sink if it is deleted.
+/// A sink that the subscription used before a sink change. If it is deleted, its events move to the next sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EarlierSink {
     pub sink: SinkId,
-    /// The revision of the repoint.
+    /// The revision at which the sink was replaced.
     pub until: u64,
 }
 
-/// One event type of a subscription, or a wildcard.
+/// An event type or wildcard that a subscription selects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SubscribedType {
-    /// A name; or `com.acme.*` for every type that begins so, and `*` for all, those included that are made later.
+    /// A type name, a prefix such as `com.acme.*`, or `*` for all types. Wildcards also match types that are created
+    /// later.
     pub event_type: String,
-    /// Deliver only data valid against this version; none delivers as published.
+    /// If set, only data that is valid for this version is delivered. Otherwise, events are delivered as published.
     pub schema_version: Option<u32>,
 }
 
 impl SubscribedType {
-    /// Beginning of the types that a wildcard stands for, such as `com.acme.`; none of a name.
+    /// Returns the wildcard's prefix, such as `com.acme.`, or `None` for an exact type name.
     #[must_use]
     pub fn prefix(&self) -> Option<&str> {
         let prefix = self.event_type.strip_suffix('*')?;
         (prefix.is_empty() || prefix.ends_with('.')).then_some(prefix)
     }
 
-    /// True if events of the type are chosen.
+    /// Returns true if this selector matches the event type.
     #[must_use]
     pub fn chooses(&self, event_type: &str) -> bool {
         self.prefix().map_or(self.event_type == event_type, |prefix| event_type.starts_with(prefix))
     }
 }
 
-/// Where a subscription or a read begins; each partition finds its own offset.
+/// Where a subscription or a read starts. Each partition resolves it to an offset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StartAt {
     /// The next event to be committed.
     Next,
-    /// The oldest event kept.
+    /// The oldest retained event.
     Earliest,
     /// The first event appended at or after this time.
     Time(Timestamp),
-    /// An offset in each partition, by its index; the oldest event kept in a partition that is not there.
+    /// An offset for each partition index. Partitions that are not listed start at their oldest retained event.
     Offsets(BTreeMap<u16, Offset>),
 }

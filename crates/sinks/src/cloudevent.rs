@@ -1,8 +1,8 @@
-//! A stored event as CloudEvents JSON 1.0, structured mode
+//! Encodes stored events as CloudEvents JSON 1.0 in structured mode
 //! (<https://github.com/cloudevents/spec/blob/v1.0.2/cloudevents/formats/json-format.md>).
 //!
-//! Writes into one buffer. Data that is declared as JSON and is JSON is copied byte for byte: the producer's
-//! signatures, hashes and formatting stay valid.
+//! Valid JSON data with a JSON content type is copied byte for byte, which preserves the producer's signatures, hashes
+//! and formatting.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use fanfare_model::{AttributeValue, Data, Event, EventError, is_json_content};
@@ -11,8 +11,8 @@ use serde::de::IgnoredAny;
 
 use crate::{Delivery, Failure};
 
-/// The reason that a stored event cannot be written as JSON. Publishing refuses such events; a log may hold older
-/// ones.
+/// The reason that a stored event cannot be encoded as JSON. Publishing rejects such events, but a log may contain
+/// older ones.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EncodeError {
     #[error("the stored event is malformed: {0}")]
@@ -32,7 +32,7 @@ impl From<EncodeError> for Failure {
 /// Appends `delivery`'s event to `out` as one JSON object and returns the event.
 ///
 /// # Errors
-/// If the event cannot be expressed; `out` is then unchanged.
+/// Fails if the event cannot be encoded, and leaves `out` unchanged.
 pub(crate) fn write_json<'a>(out: &mut Vec<u8>, delivery: &'a Delivery) -> Result<Event<'a>, EncodeError> {
     let start = out.len();
     let (event, attributes) = parse(&delivery.bytes)?;
@@ -43,10 +43,10 @@ pub(crate) fn write_json<'a>(out: &mut Vec<u8>, delivery: &'a Delivery) -> Resul
     result.map(|()| event)
 }
 
-/// The event as one JSON object, as sinks send it.
+/// Encodes the event as the JSON object that sinks send.
 ///
 /// # Errors
-/// If the event cannot be expressed.
+/// Fails if the stored event is malformed or has an attribute that JSON cannot represent.
 pub fn event_json(delivery: &Delivery) -> Result<Vec<u8>, Failure> {
     let mut json = Vec::with_capacity(delivery.bytes.len() + OVERHEAD_BYTES);
     write_json(&mut json, delivery)?;
@@ -72,7 +72,7 @@ fn write_object(
     for (name, value) in attributes {
         match name {
             "dataschema" if delivery.dataschema.is_some() => continue,
-            // An empty text counts as absent, and the receiver would take it for another type.
+            // An empty content type counts as absent. The receiver would misread it as a different type.
             "datacontenttype" if value.as_text() == Some("") => continue,
             "datacontenttype" => content_type = value.as_text(),
             "time" => has_time = true,
@@ -120,7 +120,7 @@ fn check_name(name: &str) -> Result<(), EncodeError> {
     Ok(())
 }
 
-/// `,"name":`; the name needs no escaping.
+/// Writes `,"name":`. The name must not need escaping.
 fn write_name(out: &mut Vec<u8>, name: &str) {
     out.extend_from_slice(b",\"");
     out.extend_from_slice(name.as_bytes());
@@ -159,7 +159,7 @@ fn write_append_time(out: &mut Vec<u8>, delivery: &Delivery) -> Result<(), Encod
     Ok(())
 }
 
-/// RFC 3339 in UTC, with `digits` of the fraction, or with all of its digits.
+/// Writes an RFC 3339 time in UTC, with `digits` fractional digits, or with full precision by default.
 fn write_time(out: &mut Vec<u8>, time: jiff::Timestamp, digits: Option<u8>) {
     out.push(b'"');
     DateTimePrinter::new()
@@ -178,7 +178,7 @@ fn write_base64(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
 }
 
-/// JSON verbatim, other text as a JSON string, other bytes as base64. A protobuf `Any` counts as bytes.
+/// Writes JSON verbatim, other text as a JSON string, and binary data, including a protobuf `Any`, as base64.
 fn write_data(out: &mut Vec<u8>, data: Data<'_>, content_type: Option<&str>) {
     let text = match data {
         Data::None => return,

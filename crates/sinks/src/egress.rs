@@ -1,8 +1,9 @@
-//! The policy of addresses that sinks may connect to, and the only code that connects.
+//! The egress policy, which restricts the addresses that sinks may connect to, and the only code that opens
+//! connections.
 //!
-//! Tenants choose destinations, so a destination must never lead to addresses that only the operator's own machines
-//! can reach. The policy is applied to the address that is dialled, after name resolution and again for each
-//! connection, because a name can resolve to another address the next time.
+//! Tenants choose destinations, so a destination must never reach the operator's internal network (server-side request
+//! forgery). The policy is checked against the dialled address, after name resolution and for every new connection,
+//! because DNS results can change.
 
 mod address;
 mod budget;
@@ -25,36 +26,37 @@ pub use network_stack::{NetworkStack, Socket};
 pub use proxy::{EgressProxy, ProxyUrlError};
 pub(crate) use tls::{SystemRoots, TlsCredentials, problem as tls_problem};
 
-/// The addresses that sinks may connect to: public ones, and those that the operator adds.
+/// The addresses that sinks may connect to: public addresses, plus any that the operator allows.
 #[derive(Clone, Debug, Default)]
 pub struct EgressPolicy {
-    /// Networks allowed although they are not public. Cloud metadata services stay forbidden.
+    /// Non-public networks that are allowed. Cloud metadata services are always forbidden.
     pub allow_cidrs: Vec<IpNet>,
-    /// Plain `http` destinations are refused unless this is set.
+    /// Whether plain `http` destinations are allowed.
     pub allow_http: bool,
-    /// This machine itself, for development.
+    /// Whether loopback addresses are allowed. Intended for development.
     pub allow_loopback: bool,
-    /// Kinesis sinks without a role write with this node's own credentials. Every tenant that may create a sink can
-    /// then write to every stream that the node can.
+    /// Whether Kinesis sinks without a role use the node's credentials. This lets any tenant that can create a sink
+    /// write to every stream that the node can access.
     pub allow_node_credentials: bool,
-    /// Owners of sinks see the beginning of what receivers in the operator's own networks answer to a failed request.
-    /// Whoever may create a sink can then read there.
+    /// Whether sink owners see the start of error responses from private networks. This lets anyone who can create a
+    /// sink read from those networks.
     pub show_private_answers: bool,
-    /// All connections go through it.
+    /// The proxy that all connections go through, if any.
     pub proxy: Option<EgressProxy>,
 }
 
-/// The part of an answer that the owner of a sink sees besides its status.
+/// Whether the sink's owner may see the response body in addition to the status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AnswerText {
-    /// Its beginning.
+    /// The start of the body is shown.
     Shown,
-    /// Nothing.
+    /// Only the status is shown.
     Hidden,
 }
 
 impl EgressPolicy {
-    /// True if `address` may be dialled. An IPv6 address that carries an IPv4 address is judged as the latter.
+    /// Returns true if `address` may be dialled. An IPv6 address that embeds an IPv4 address is checked as that IPv4
+    /// address.
     pub(crate) fn allows(&self, address: IpAddr) -> bool {
         let address = address::effective(address);
         if address::is_metadata_service(address) {
@@ -65,7 +67,8 @@ impl EgressPolicy {
             || self.allow_cidrs.iter().any(|network| network.contains(&address))
     }
 
-    /// Hides what comes from the operator's own networks. A public address that had to be allowed by name is in one, too.
+    /// Returns whether response bodies from `address` are shown. A public address that needs an explicit allow-list
+    /// entry counts as private.
     pub(crate) fn answer_text(&self, address: IpAddr) -> AnswerText {
         let address = address::effective(address);
         let is_own = self.allow_cidrs.iter().any(|network| network.contains(&address));
@@ -75,7 +78,7 @@ impl EgressPolicy {
         }
     }
 
-    /// Hides what comes from an address that the node does not know.
+    /// Returns whether response bodies are shown when the receiver's address is unknown.
     pub(crate) fn answer_text_of_unknown(&self) -> AnswerText {
         match self.show_private_answers {
             true => AnswerText::Shown,
@@ -83,8 +86,8 @@ impl EgressPolicy {
         }
     }
 
-    /// True for the public web's ports and for unprivileged ones. Other ports below 1024 serve protocols such as mail
-    /// and shells that a forged request could drive.
+    /// Returns true for the standard web ports and for unprivileged ports. Other ports below 1024 serve protocols, such
+    /// as mail and remote shells, that a forged request could exploit.
     pub(crate) fn allows_port(&self, port: u16) -> bool {
         port == 443 || port >= 1024 || (port == 80 && self.allow_http)
     }

@@ -1,4 +1,4 @@
-//! Makes sinks of configurations, and checks configurations by the same rules.
+//! Creates sinks and validates their configurations, using the same rules for both.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -17,7 +17,7 @@ use crate::{
     memory, settings,
 };
 
-/// Makes sinks and checks configurations. Cheap to clone.
+/// Creates sinks and validates their configurations. Cheap to clone.
 #[derive(Clone)]
 pub struct Factory {
     policy: Arc<EgressPolicy>,
@@ -28,7 +28,7 @@ pub struct Factory {
 
 #[derive(Clone)]
 enum Destinations {
-    /// The network. The certificate authorities are read when the first sink needs them.
+    /// The real network. The system's CA certificates are loaded when the first sink needs them.
     Network(Arc<OnceLock<SystemRoots>>),
     /// A simulated network, without encryption.
     Simulated(Arc<dyn NetworkStack>),
@@ -36,20 +36,21 @@ enum Destinations {
 }
 
 impl Factory {
-    /// A factory of sinks that connect to the network. `environment` gives signatures their time and secrets their
-    /// randomness.
+    /// Creates a factory whose sinks use the real network. `environment` provides the time for signatures and the
+    /// randomness for secrets.
     #[must_use]
     pub fn new(policy: EgressPolicy, environment: Environment) -> Self {
         Self::with_destinations(policy, environment, Destinations::Network(Arc::default()))
     }
 
-    /// A factory of webhooks that connect over `network` with plain `http`, for a simulation.
+    /// Creates a factory for simulations, whose webhooks connect over `network` with plain `http`.
     #[must_use]
     pub fn over(network: Arc<dyn NetworkStack>, policy: EgressPolicy, environment: Environment) -> Self {
         Self::with_destinations(policy, environment, Destinations::Simulated(network))
     }
 
-    /// A factory whose sinks record instead of sending; see [`memory`]. Configurations are checked as by [`Self::new`].
+    /// Creates a factory whose sinks record events instead of sending them (see [`memory`]). It validates
+    /// configurations in the same way as [`Self::new`].
     #[must_use]
     pub fn in_memory(policy: EgressPolicy, environment: Environment, network: memory::Network) -> Self {
         Self::with_destinations(policy, environment, Destinations::Memory(network))
@@ -60,7 +61,7 @@ impl Factory {
         Self { policy: Arc::new(policy), budget, destinations, environment }
     }
 
-    /// The same factory with other limits of open connections, for the sinks that it makes from now on.
+    /// Sets the connection limits for the sinks that the factory creates from now on.
     #[must_use]
     pub fn with_connection_limits(self, limits: ConnectionLimits) -> Self {
         let budget = EgressBudget::new(limits, self.environment.clone());

@@ -1,8 +1,8 @@
-//! The reason of a failed attempt, for people and for statistics.
+//! The reason for a failed attempt, as shown to users and counted in statistics.
 
 use std::{error::Error, fmt, iter, sync::Arc};
 
-/// A stable class, and one line that is safe to show to the sink's owner and to log.
+/// A stable failure class and a one-line message that is safe to log and to show to the sink's owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// One of the constants of this type.
@@ -11,7 +11,7 @@ pub struct Failure {
     pub status: u16,
     /// At most 256 characters, all printable.
     pub message: String,
-    /// The first KiB of the answer's body, where it may be shown; all printable.
+    /// The first KiB of the response body, if the egress policy allows showing it. Contains only printable characters.
     pub answer: Option<Arc<str>>,
 }
 
@@ -19,41 +19,42 @@ impl Failure {
     /// The destination is, or resolves to, an address that the operator does not allow.
     pub const ADDRESS_FORBIDDEN: &'static str = "address_forbidden";
     pub const DNS: &'static str = "dns";
-    /// No connection, be it refused, unreachable or not answered in time.
+    /// The connection was refused or timed out, or the host was unreachable.
     pub const CONNECT: &'static str = "connect";
-    /// The account's sinks have as many connections open as they may.
+    /// The account has reached its limit of open sink connections.
     pub const CONNECTION_BUDGET: &'static str = "connection_budget";
-    /// The operator's proxy gives no connection; the receiver was not asked.
+    /// The operator's proxy did not provide a connection, so the request never reached the receiver.
     pub const PROXY: &'static str = "proxy";
     pub const TLS: &'static str = "tls";
-    /// Connected, but no answer in time.
+    /// The connection succeeded, but the request timed out.
     pub const TIMEOUT: &'static str = "timeout";
-    /// Connected, but the connection ended before an answer.
+    /// The connection closed before a response arrived.
     pub const CONNECTION_LOST: &'static str = "connection_lost";
-    /// The answer was not HTTP, or its head too large.
+    /// The response was not valid HTTP, or its headers were too large.
     pub const PROTOCOL: &'static str = "protocol";
     pub const HTTP_STATUS: &'static str = "http_status";
-    /// A 3xx answer: redirects are never followed.
+    /// A 3xx response. Redirects are never followed.
     pub const REDIRECT: &'static str = "redirect";
-    /// 410: the receiver says that it will take nothing any more.
+    /// A 410 response: the endpoint was permanently removed.
     pub const GONE: &'static str = "gone";
     /// The event cannot be expressed in the sink's format.
     pub const ENCODING: &'static str = "encoding";
-    /// The event is larger than the sink can take.
+    /// The event exceeds the sink's size limit.
     pub const TOO_LARGE: &'static str = "too_large";
     /// The event is older than the sink's delivery profile allows.
     pub const TOO_OLD: &'static str = "too_old";
     pub const THROTTLED: &'static str = "throttled";
-    /// Credentials missing or refused.
+    /// The credentials are missing or were rejected.
     pub const CREDENTIALS: &'static str = "credentials";
-    /// The service has no such stream.
+    /// The stream does not exist.
     pub const STREAM_UNKNOWN: &'static str = "stream_unknown";
-    /// The service answered with an error of its own.
+    /// The service returned a service-specific error.
     pub const SERVICE: &'static str = "service";
 
     const MESSAGE_CHARS_MAX: usize = 256;
 
-    /// Cuts `message`, which may come from anywhere, and replaces characters that could disturb a terminal or a log.
+    /// Creates a failure from an untrusted `message`. Truncates it and replaces characters that could corrupt a
+    /// terminal or a log.
     #[must_use]
     pub fn new(class: &'static str, message: &str) -> Self {
         Self { class, status: 0, message: printable(message), answer: None }
@@ -64,7 +65,8 @@ impl Failure {
         Self { answer: (!body.is_empty()).then(text), ..self }
     }
 
-    /// The event was not sent, since it does not fit the kind of sink. Such a failure says nothing about the receiver.
+    /// Returns true if the event was not sent because this sink kind cannot carry it. Such a failure does not reflect
+    /// the receiver's health.
     #[must_use]
     pub fn is_unfit_event(&self) -> bool {
         matches!(self.class, Self::ENCODING | Self::TOO_LARGE)
@@ -76,7 +78,7 @@ impl Failure {
     }
 }
 
-/// Class, status if there is one, and message, in one line.
+/// Formats the class, the status (if any) and the message on one line.
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.status {
@@ -86,7 +88,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The text of the innermost error of a chain, which names the reason.
+/// Returns the message of the innermost error in a chain.
 pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
     let mut cause = error;
     while let Some(deeper) = cause.source() {
@@ -105,7 +107,7 @@ fn printable(text: &str) -> String {
     line
 }
 
-/// False for control characters and for those that reorder or hide text.
+/// Returns false for control characters and for characters that reorder or hide text.
 fn is_printable(symbol: char) -> bool {
     !symbol.is_control()
         && !matches!(symbol,

@@ -1,8 +1,8 @@
-//! Requests of the sinks that speak HTTP/1.1.
+//! The HTTP/1.1 client that sinks use.
 //!
-//! One request per attempt, and a second one where a connection kept alive was lost without an answer. Redirects are never
-//! followed, proxies of the environment are not used, and nothing of an answer is kept but its status, `Retry-After` and a short
-//! printable excerpt.
+//! Each attempt sends one request, and repeats it once if a keep-alive connection is lost before the response. The
+//! client never follows redirects and ignores proxy environment variables. It keeps only the response's status, its
+//! `Retry-After` header and a short printable excerpt of its body.
 
 mod answer;
 mod burst;
@@ -33,7 +33,8 @@ impl HttpClient {
         Self { pool: Pool::new(connector, origin), timeout, clock }
     }
 
-    /// The outcome of all events of a request, which is made for the Unix second in which it leaves.
+    /// Sends a request and returns the outcome for all of its events. The request is built for the Unix time, in
+    /// seconds, at which it is sent.
     pub(crate) async fn send(
         &self,
         request: impl Fn(i64) -> Request<Full<Bytes>>,

@@ -1,8 +1,8 @@
-//! CloudEvents as JSON records of an Amazon Kinesis data stream.
+//! The Kinesis sink, which writes CloudEvents as JSON records to an Amazon Kinesis data stream.
 //!
-//! `PutRecords` answers for each record alone, and a refused record does not stop the records after it: order within
-//! a key holds only if an attempt never carries two events of one key, which the abilities declare. The SDK's own
-//! retries are off.
+//! `PutRecords` returns a result for each record, and a rejected record does not stop later ones. Per-key order is
+//! therefore preserved only if an attempt never contains two events with the same key, which the sink's abilities
+//! declare. The SDK's retries are disabled.
 
 mod answer;
 mod arn;
@@ -27,20 +27,21 @@ use crate::{
     kind::{BuildContext, SinkKind},
 };
 
-/// Limits of the service that hold for every stream: records and bytes of a request, bytes of a record and
-/// characters of its key.
+/// Kinesis limits that apply to every stream: the records and bytes per request, the bytes per record, and the
+/// characters per partition key.
 const REQUEST_RECORDS_MAX: usize = 500;
 const REQUEST_BYTES_MAX: usize = 5 << 20;
 const RECORD_BYTES_MAX: usize = 1 << 20;
 const PARTITION_KEY_CHARS_MAX: usize = 256;
 
-/// Stored bytes in an attempt. Leaves room for the overhead of JSON, so that an attempt is usually one request.
+/// The maximum stored bytes per attempt. It allows for the JSON overhead, so that an attempt usually needs only one
+/// request.
 const BATCH_BYTES_MAX: usize = 2 << 20;
 
 /// One data stream.
 pub(crate) struct Kinesis {
     access: StreamAccess,
-    /// Made by the first attempt, because the credentials of the environment are read asynchronously.
+    /// Created by the first attempt, because credentials are loaded asynchronously.
     client: OnceCell<Client>,
     budget: AccountBudget,
     timeout: Duration,
@@ -65,7 +66,7 @@ impl SinkKind for KinesisSink {
 }
 
 impl Kinesis {
-    /// One outcome for each of `records`, in order.
+    /// Writes `records` and returns one outcome for each, in order.
     async fn put(&self, records: Vec<PutRecordsRequestEntry>, may_send: &MaySend<'_>) -> Vec<Outcome> {
         let count = records.len();
         let _permit = match self.budget.connection().await {
@@ -140,7 +141,7 @@ fn encode(index: usize, delivery: &Delivery) -> Result<Record, Failure> {
     Ok(Record { index, bytes, entry })
 }
 
-/// The event's own key, so that consumers can find its shard, or the hash of a key that is too long for Kinesis.
+/// Returns the event's key, so that consumers can find its shard, or the key's hash if it is too long for Kinesis.
 fn partition_key(event: &Event<'_>, delivery: &Delivery) -> String {
     let key = event.partition_key();
     if key.chars().count() <= PARTITION_KEY_CHARS_MAX {

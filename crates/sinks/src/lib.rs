@@ -1,8 +1,8 @@
-//! Destinations of events: one folder per kind of sink, one attempt per call, one outcome per event.
+//! Event destinations, with one module for each sink kind. Each call makes one delivery attempt and returns one outcome
+//! per event.
 //!
-//! Owns the encoding for receivers (CloudEvents JSON), signing, and the policy of which addresses may be
-//! connected to. Never retries, never waits for anything but its own attempt, and keeps no event afterwards:
-//! time, order and dead letters belong to the crate `delivery`.
+//! This crate owns the CloudEvents JSON encoding, request signing and the egress policy. It never retries, waits only
+//! for its own attempt, and retains no events. Scheduling, ordering and dead letters belong to the `delivery` crate.
 
 mod factory;
 mod kind;

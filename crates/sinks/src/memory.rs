@@ -1,7 +1,7 @@
-//! A sink for tests: records delivered events and fails on command.
+//! An in-memory sink for tests that records delivered events and fails on demand.
 //!
-//! A fake with the behaviour of a receiver, not a mock: tests judge the delivered events. A [`Network`] stands for
-//! all destinations of a [`crate::Factory::in_memory`]; each destination is a [`MemorySink`].
+//! It is a fake rather than a mock: it behaves like a receiver, and tests assert on the delivered events. A [`Network`]
+//! holds all destinations of a [`crate::Factory::in_memory`], and each destination is a [`MemorySink`].
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::{Abilities, AttemptFuture, Delivery, Failure, MaySend, Outcome, Sink};
 
-/// All destinations by name, each made at its first use. Clones share them.
+/// All destinations by name, each created on first use. Clones share them.
 #[derive(Clone, Default)]
 pub struct Network(Arc<Mutex<HashMap<String, Arc<MemorySink>>>>);
 
@@ -27,8 +27,8 @@ impl Network {
     }
 }
 
-/// One destination. Takes single events and delivers them at once unless set otherwise. An atomic batch fails whole,
-/// with the outcome of its first event that fails.
+/// An in-memory destination. By default, it accepts single events and delivers them immediately. An atomic batch fails
+/// as a whole, with the outcome of its first failing event.
 pub struct MemorySink {
     script: Mutex<Script>,
     mode: watch::Sender<Mode>,
@@ -40,7 +40,7 @@ pub struct MemorySink {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AttemptCounts {
     pub started: usize,
-    /// Started and neither answered nor aborted.
+    /// The number of attempts in flight.
     pub running: usize,
     /// Highest number of concurrent attempts so far.
     pub running_max: usize,
@@ -96,7 +96,7 @@ impl MemorySink {
         self.script.lock().by_key.remove(&key);
     }
 
-    /// Ends every attempt with [`Outcome::SinkDown`] until [`Self::up`], hung attempts at once.
+    /// Fails every attempt, including hung ones, with [`Outcome::SinkDown`] until [`Self::up`] is called.
     pub fn down(&self) {
         self.mode.send_replace(Mode::Down);
     }
@@ -156,7 +156,7 @@ impl MemorySink {
         }
         let delivered = events.into_iter().zip(&outcomes);
         let delivered = delivered.filter(|(_, outcome)| **outcome == Outcome::OK);
-        // A receiver has bytes of its own: those of the event are given back to the node.
+        // Copy the bytes, as a real receiver would, so that the node's buffer is released.
         let received =
             delivered.map(|(event, _)| Delivery { bytes: Bytes::copy_from_slice(&event.bytes), ..event });
         self.deliveries.send_modify(|deliveries| deliveries.extend(received));

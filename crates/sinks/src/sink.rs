@@ -1,4 +1,4 @@
-//! The contract between delivery and a destination.
+//! The interface between delivery and a destination.
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
@@ -7,22 +7,23 @@ use fanfare_model::{KeyHash, Offset, Timestamp};
 
 use crate::Failure;
 
-/// A destination.
+/// A destination for events.
 ///
-/// An attempt never retries and ends within the sink's own timeout. Dropping the future aborts it; whether the
-/// receiver took the events is then unknown.
+/// An attempt never retries, and it ends within the sink's timeout. Dropping the future aborts the attempt, in which
+/// case the receiver may or may not have accepted the events.
 pub trait Sink: Send + Sync + 'static {
-    /// The limits that an attempt must keep within.
+    /// Returns the limits that each attempt must respect.
     fn abilities(&self) -> Abilities;
 
-    /// Tries once to deliver `events`, which keep within [`Sink::abilities`]. One outcome per event, in order.
+    /// Makes one attempt to deliver `events`, which must respect [`Sink::abilities`]. Returns one outcome per event, in
+    /// order.
     ///
-    /// `may_send` is asked right before a request goes out, because an attempt may wait for a connection for long: if
-    /// false, nothing is sent and the outcome is [`Outcome::Withheld`].
+    /// An attempt may wait a long time for a connection, so it calls `may_send` immediately before sending a request.
+    /// If that returns false, nothing is sent and the outcome is [`Outcome::Withheld`].
     fn attempt<'a>(&'a self, events: Vec<Delivery>, may_send: &'a MaySend<'a>) -> AttemptFuture<'a>;
 }
 
-/// True if a request may go out in this moment.
+/// Returns true if a request may be sent now.
 pub type MaySend<'a> = dyn Fn() -> bool + Send + Sync + 'a;
 
 pub type AttemptFuture<'a> = Pin<Box<dyn Future<Output = Vec<Outcome>> + Send + 'a>>;
@@ -30,12 +31,12 @@ pub type AttemptFuture<'a> = Pin<Box<dyn Future<Output = Vec<Outcome>> + Send + 
 /// One event to be delivered.
 #[derive(Clone, Debug)]
 pub struct Delivery {
-    /// The stored CloudEvent, as [`fanfare_model::Event::parse`] reads it.
+    /// The stored CloudEvent, in the format that [`fanfare_model::Event::parse`] reads.
     pub bytes: Bytes,
     pub offset: Offset,
     pub partition: u16,
     pub key: KeyHash,
-    /// The `time` of an event whose producer gave none.
+    /// Used as the event's `time` if the producer did not set one.
     pub append_time: Timestamp,
     /// Replaces the event's own `dataschema`.
     pub dataschema: Option<Arc<str>>,
@@ -44,25 +45,27 @@ pub struct Delivery {
 /// The result of one attempt for one event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// `status` is that of HTTP.
+    /// The receiver accepted the event with this HTTP status.
     Delivered { status: u16 },
-    /// Nothing was sent, because nothing might be by then.
+    /// Nothing was sent because `may_send` returned false.
     Withheld,
     /// A later attempt may succeed; `after` is the delay that the receiver asked for.
     Retry { after: Option<Duration>, why: Failure },
-    /// The receiver asks for a slower pace; `after` is the delay that it asked for. Nobody is at fault.
+    /// The receiver is rate limiting requests, which does not count against the event or the sink. `after` is the delay
+    /// that it asked for.
     Throttled { after: Option<Duration>, why: Failure },
-    /// The receiver will never take this event.
+    /// The receiver rejected the event permanently.
     Rejected { why: Failure },
-    /// Nothing can be delivered at all: connection failed, credentials refused, destination gone.
+    /// No event can be delivered, for example because the connection failed, the credentials were rejected or the
+    /// destination is gone.
     SinkDown { after: Option<Duration>, why: Failure },
 }
 
 impl Outcome {
-    /// Delivered, with the usual status.
+    /// A successful delivery with status 200.
     pub const OK: Self = Self::Delivered { status: 200 };
 
-    /// None if the event was delivered, or not sent.
+    /// Returns the failure, or `None` if the event was delivered or withheld.
     #[must_use]
     pub fn failure(&self) -> Option<&Failure> {
         match self {
@@ -75,17 +78,17 @@ impl Outcome {
     }
 }
 
-/// Limits and guarantees of a sink's attempts, by which delivery plans them.
+/// The limits and guarantees of a sink, which delivery uses to plan attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Abilities {
     /// Maximum number of events in one attempt.
     pub batch_events_max: usize,
-    /// Maximum of stored bytes in one attempt of several events.
+    /// Maximum total stored size of the events in a batch, in bytes.
     pub batch_bytes_max: usize,
-    /// Maximum of stored bytes of one event.
+    /// Maximum stored size of one event, in bytes.
     pub event_bytes_max: usize,
-    /// Two events of one key may share an attempt and keep their order.
+    /// Whether events with the same key keep their order when they are sent in one batch.
     pub keeps_key_order_in_batch: bool,
-    /// One outcome covers all events of an attempt that could be sent.
+    /// Whether all events that are sent in one attempt share the same outcome.
     pub atomic_batch: bool,
 }

@@ -152,7 +152,7 @@ async fn drip(listener: TcpListener, drop: &[u8]) -> std::io::Result<()> {
 }
 
 #[tokio::test]
-async fn an_answer_that_hangs_or_drips_ends_the_attempt_and_settles_nothing() {
+async fn stalled_response_ends_the_attempt_and_settles_nothing() {
     for (kind, drop) in kinds().flat_map(|kind| [(kind, ""), (kind, "x")]) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let sink = (kind.open)(&format!("http://{}", listener.local_addr().unwrap()), 300);

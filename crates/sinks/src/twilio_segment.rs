@@ -1,7 +1,7 @@
-//! Events as Track calls of Twilio Segment's HTTP API, in batches.
+//! The Segment sink, which sends events to Twilio Segment's HTTP API as batches of Track calls.
 //!
-//! Segment answers 200 to calls that it drops, so each call is checked before it is sent.
-//! Source of format and limits: <https://segment.com/docs/connections/sources/catalog/libraries/server/http-api/>.
+//! Segment returns 200 even for calls that it drops, so each call is validated before it is sent. For the format and
+//! limits, see <https://segment.com/docs/connections/sources/catalog/libraries/server/http-api/>.
 
 mod track;
 
@@ -85,7 +85,7 @@ fn origin(config: &SegmentSink, policy: &EgressPolicy) -> Result<Uri, ConfigErro
 }
 
 impl TwilioSegment {
-    /// The body, and the outcomes that the events have if Segment takes the body.
+    /// Returns the request body and the outcome that each event has if Segment accepts it.
     fn encode(&self, events: &[Delivery]) -> (Bytes, Vec<Outcome>) {
         let (mut calls, mut size_bytes, mut outcomes) = (Vec::new(), 0, Vec::new());
         for delivery in events {
@@ -99,7 +99,8 @@ impl TwilioSegment {
                 Err(why) => outcomes.push(Outcome::Rejected { why }),
             }
         }
-        // A call may be larger than its stored event. The events behind one without room wait too, which keeps their order.
+        // A call can be larger than its stored event. If one does not fit, withhold the later events too, to preserve
+        // their order.
         outcomes.resize(events.len(), Outcome::Withheld);
         (format!(r#"{{"batch":[{}]}}"#, calls.join(",")).into(), outcomes)
     }
@@ -111,7 +112,7 @@ impl Sink for TwilioSegment {
             batch_events_max: BATCH_EVENTS_MAX,
             batch_bytes_max: BODY_BYTES_MAX,
             event_bytes_max: track::CALL_BYTES_MAX,
-            // A call that is refused here is not sent, and a later one of its key would pass it.
+            // A call that fails validation is not sent, so a later call with the same key would overtake it.
             keeps_key_order_in_batch: false,
             atomic_batch: true,
         }

@@ -1,4 +1,4 @@
-//! CloudEvents as JSON over HTTP/1.1, signed.
+//! The webhook sink, which sends signed CloudEvents as JSON over HTTP/1.1.
 
 mod certificates;
 mod headers;
@@ -27,9 +27,9 @@ const EVENT_BYTES_MAX: usize = 4 << 20;
 pub(crate) struct Webhook {
     template: RequestTemplate,
     client: HttpClient,
-    /// None if each event is a request of its own.
+    /// The maximum batch size, or `None` if batching is disabled.
     batch_events_max: Option<usize>,
-    /// End of the client certificate's validity, if there is one.
+    /// When the client certificate expires, if there is one.
     certificate_expires: Option<Timestamp>,
 }
 
@@ -57,7 +57,8 @@ impl Webhook {
         }
     }
 
-    /// An event that cannot be encoded is rejected alone; the others share the outcome of their request.
+    /// Sends a batch. An event that cannot be encoded is rejected individually, and the others share the request's
+    /// outcome.
     async fn attempt_batch(&self, deliveries: &[Delivery], may_send: &MaySend<'_>) -> Vec<Outcome> {
         let stored_bytes: usize =
             deliveries.iter().map(|delivery| delivery.bytes.len() + OVERHEAD_BYTES).sum();

@@ -1,7 +1,7 @@
-//! The kinds of addresses: pure tables.
+//! Tables that classify IP addresses.
 //!
-//! The standard library's `is_private` and `is_loopback` are not used to decide: they miss shared address space,
-//! translated and mapped forms. Registries: <https://www.iana.org/assignments/iana-ipv4-special-registry>,
+//! The standard library's `is_private` and `is_loopback` are not sufficient, because they miss shared address space and
+//! translated and mapped addresses. Sources: <https://www.iana.org/assignments/iana-ipv4-special-registry>,
 //! <https://www.iana.org/assignments/iana-ipv6-special-registry>.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -56,7 +56,8 @@ const NOT_PUBLIC_V4: [NetworkV4; 14] = [
     v4(224, 0, 0, 3),
 ];
 
-/// All public IPv6 unicast addresses are in here, and in none of the networks below.
+/// Global unicast addresses. An IPv6 address is public if it is in this network and in none of the reserved networks
+/// below.
 const GLOBAL_V6: NetworkV6 = v6(0x2000, 0, 0, 3);
 
 const NOT_PUBLIC_V6: [NetworkV6; 4] =
@@ -67,10 +68,10 @@ const MAPPED: NetworkV6 = NetworkV6 { bits: 0xffff_u128 << 32, prefix: 96 };
 const COMPATIBLE: NetworkV6 = NetworkV6 { bits: 0, prefix: 96 };
 const TRANSLATED: NetworkV6 = v6(0x64, 0xff9b, 0, 96);
 const TRANSLATED_LOCALLY: NetworkV6 = v6(0x64, 0xff9b, 1, 48);
-/// IPv4 right after the prefix.
+/// 6to4 addresses, in which an IPv4 address directly follows the prefix.
 const SIX_TO_FOUR: NetworkV6 = v6(0x2002, 0, 0, 16);
 
-/// The address that packets to `address` may reach: `address` itself, or the IPv4 address within.
+/// Returns the IPv4 address embedded in `address`, or `address` itself if there is none.
 pub(super) fn effective(address: IpAddr) -> IpAddr {
     let IpAddr::V6(six) = address else { return address };
     let bits = six.to_bits();
@@ -90,7 +91,8 @@ pub(super) fn is_public(address: IpAddr) -> bool {
     }
 }
 
-/// True for services that give credentials to every client that can connect. No allow-list opens them, in any form.
+/// Returns true for cloud metadata services, which hand out credentials to any client that can connect. No allow-list
+/// overrides this, for any form of the address.
 pub(super) fn is_metadata_service(address: IpAddr) -> bool {
     const FOUR: [Ipv4Addr; 8] = [
         Ipv4Addr::new(169, 254, 169, 254),

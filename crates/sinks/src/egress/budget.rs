@@ -1,4 +1,5 @@
-//! Connections and name look-ups that all sinks of a node share: each account has its part, and waits for no other's.
+//! Limits on the connections and DNS lookups that a node's sinks share. Each account gets a fair share, so it does not
+//! wait behind other accounts.
 
 use std::{
     fmt, io,
@@ -18,19 +19,21 @@ use tokio::{
 
 use crate::Failure;
 
-/// Longest wait for a connection; longer than most requests, whose end gives one back.
+/// The maximum wait for a connection permit. It exceeds the duration of most requests, which free a connection when
+/// they end.
 const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(30);
-/// An eviction frees nothing if its sink has taken its connections again.
+/// The delay before evicting again. An eviction frees nothing if the sink has reused its connections in the meantime.
 const EVICTION_RETRY: Duration = Duration::from_millis(250);
-/// Look-ups at once, a thread each: the system's resolver blocks, for many seconds where a server does not answer.
+/// The maximum number of concurrent DNS lookups. Each needs a thread, because the system resolver blocks, for many
+/// seconds if a server is unresponsive.
 const LOOKUPS_MAX: usize = 32;
 
-/// Connections that sinks may have open at once. Each takes a file descriptor.
+/// Limits on the number of open sink connections. Each connection uses a file descriptor.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
-    /// Connections of all accounts.
+    /// The limit for all accounts combined.
     pub connections_max: usize,
-    /// Connections of one account; never more than are free for others.
+    /// The limit for one account. An account also never holds more connections than remain free for others.
     pub account_connections_max: usize,
 }
 
@@ -44,9 +47,10 @@ impl Default for ConnectionLimits {
 #[derive(Clone)]
 pub(crate) struct EgressBudget {
     connections: FairLimiter<AccountId>,
-    /// From so many open connections on, sinks prefer to wait for those that they have.
+    /// The number of open connections at which sinks start waiting for their existing connections instead of opening
+    /// more.
     scarce_from: usize,
-    /// From so many open connections on, each new one has a sink close its idle ones.
+    /// The number of open connections at which each new connection makes a sink close its idle ones.
     evict_from: usize,
     evictions: Arc<Notify>,
     lookups: FairLimiter<AccountId>,
@@ -55,7 +59,7 @@ pub(crate) struct EgressBudget {
 }
 
 impl EgressBudget {
-    /// `environment` gives threads.
+    /// Creates a budget. `environment` provides the threads for DNS lookups.
     pub(crate) fn new(limits: ConnectionLimits, environment: Environment) -> Self {
         Self {
             environment,
@@ -73,27 +77,27 @@ impl EgressBudget {
         Self { wait_max, ..self }
     }
 
-    /// The part that the sinks of `account` may use.
+    /// Returns the share of the budget that the sinks of `account` may use.
     pub(crate) fn of(&self, account: AccountId) -> AccountBudget {
         AccountBudget { budget: self.clone(), account }
     }
 }
 
-/// The part of the budget that one account has. Cheap to clone.
+/// One account's share of the budget. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct AccountBudget {
     budget: EgressBudget,
     account: AccountId,
 }
 
-/// The right to one open connection.
+/// A permit for one open connection.
 pub(crate) type ConnectionPermit = FairPermit<AccountId>;
 
 impl AccountBudget {
-    /// Waits while the account has its share.
+    /// Acquires a connection permit, waiting while the account is at its limit.
     ///
     /// # Errors
-    /// If that takes longer than half a minute. No event is at fault then.
+    /// Fails after waiting for 30 seconds. The failure does not count against any event.
     pub(crate) async fn connection(&self) -> Result<ConnectionPermit, Failure> {
         let permit = async {
             let mut acquired = pin!(self.budget.connections.acquire(self.account));
@@ -114,23 +118,24 @@ impl AccountBudget {
         })
     }
 
-    /// Ends when idle connections have to make room for a new one of any account; first for the sink that has waited longest.
+    /// Completes when the caller must close its idle connections to make way for a new connection of any account. The
+    /// sink that has waited longest is evicted first.
     pub(crate) async fn evicted(&self) {
         self.budget.evictions.notified().await;
     }
 
-    /// True while the node has so many connections open that further ones soon evict those of other sinks.
+    /// Returns true if the node is close to the point where new connections evict those of other sinks.
     pub(crate) fn is_scarce(&self) -> bool {
         self.budget.connections.used() >= self.budget.scarce_from
     }
 
-    /// True while a request of the account waits for a connection.
+    /// Returns true if one of the account's requests is waiting for a connection.
     pub(crate) fn is_awaited(&self) -> bool {
         self.budget.connections.is_awaited(self.account)
     }
 
-    /// The addresses of `host`, as the system's resolver knows them. The thread that asks holds its place until it has
-    /// an answer, even if nobody waits any more.
+    /// Resolves `host` with the system resolver. The lookup thread holds its permit until the resolver returns, even if
+    /// the caller has stopped waiting.
     pub(crate) async fn look_up(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let permit = self.budget.lookups.acquire(self.account).await;
         let (answer, answered) = oneshot::channel();
@@ -140,7 +145,7 @@ impl AccountBudget {
     }
 }
 
-/// One look-up, on a thread of its own.
+/// A DNS lookup that runs on its own thread.
 struct NameLookup {
     host: String,
     port: u16,
@@ -152,7 +157,7 @@ impl Worker for NameLookup {
         let addresses = (self.host.as_str(), self.port).to_socket_addrs().map(Iterator::collect);
         if let Some((permit, answer)) = self.held.take() {
             drop(permit);
-            // Nobody waits any more: the attempt has timed out.
+            // The receiver is gone if the attempt has timed out.
             drop(answer.send(addresses));
         }
         Next::End

@@ -1,4 +1,5 @@
-//! Connects to allowed addresses: resolve, refuse if any address is forbidden, dial exactly the checked ones.
+//! Opens connections that obey the egress policy. It resolves the host, fails if any address is forbidden, and dials
+//! only the checked addresses.
 
 use std::{
     io,
@@ -24,7 +25,7 @@ use super::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Only the first addresses of a name are dialled; all are checked.
+/// The maximum number of a host's addresses to dial. All of its addresses are checked.
 const ADDRESSES_DIALLED_MAX: usize = 8;
 /// Head start of each address over the next one (RFC 8305, 5).
 const HEAD_START: Duration = Duration::from_millis(100);
@@ -32,7 +33,7 @@ const HEAD_START: Duration = Duration::from_millis(100);
 /// An open connection to a destination, encrypted if its scheme is `https`.
 pub(crate) struct OpenConnection {
     pub(crate) stream: Box<dyn ByteStream>,
-    /// Decided by the address at the other end.
+    /// Whether response bodies are shown, which depends on the peer's address.
     pub(crate) answer_text: AnswerText,
 }
 
@@ -40,7 +41,7 @@ pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
-/// The reason that there is no connection.
+/// The reason that a connection attempt failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
     #[error("the destination's address is not allowed")]
@@ -67,17 +68,17 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    /// Connects over the system's network, with `tls` for `https`.
+    /// Creates a connector for the real network that uses `tls` for `https`.
     pub(crate) fn new(policy: Arc<EgressPolicy>, budget: AccountBudget, tls: Arc<ClientConfig>) -> Self {
         Self { network: Arc::new(SystemNetwork(budget.clone())), policy, budget, tls }
     }
 
-    /// Trusts no certificate authority: for plain `http`.
+    /// Creates a connector that trusts no CA, for plain `http`.
     pub(crate) fn without_roots(policy: Arc<EgressPolicy>, budget: AccountBudget) -> Self {
         Self::new(policy, budget, tls::trusting_nobody())
     }
 
-    /// Connects over `network`, for plain `http`.
+    /// Creates a connector that uses `network`, for plain `http`.
     pub(crate) fn over(
         network: Arc<dyn NetworkStack>,
         policy: Arc<EgressPolicy>,
@@ -86,7 +87,7 @@ impl Connector {
         Self { network, policy, budget, tls: tls::trusting_nobody() }
     }
 
-    /// The part of the node's connections that the sink's account has; each connection needs a permit of it.
+    /// Returns the account's connection budget. Each connection needs a permit from it.
     pub(crate) fn budget(&self) -> &AccountBudget {
         &self.budget
     }
@@ -112,7 +113,7 @@ impl Connector {
         Ok(OpenConnection { stream: Box::new(stream), answer_text })
     }
 
-    /// The first connection to one of the host's addresses.
+    /// Dials the host's addresses and returns the first connection that succeeds.
     async fn dial(&self, host: &str, port: u16) -> Result<(Socket, AnswerText), DialError> {
         if let Some(proxy) = self.policy.proxy.as_ref().filter(|proxy| proxy.resolves(host)) {
             let socket = proxy.connect(&*self.network, &format!("{host}:{port}")).await?;
@@ -136,8 +137,8 @@ impl Connector {
         Ok(connected)
     }
 
-    /// The proxy gets the checked addresses, so that a name cannot lead it elsewhere. One after the other: it waits for
-    /// each.
+    /// Connects through the proxy. The proxy receives the checked addresses, so it cannot resolve the name to a
+    /// different one. The addresses are tried sequentially, because the proxy waits for each.
     async fn dial_through(
         &self,
         proxy: &EgressProxy,
@@ -154,7 +155,7 @@ impl Connector {
     }
 }
 
-/// The addresses of `host`, a name or an address: at least one, all of them allowed.
+/// Resolves `host`, which is a name or an IP address. Returns at least one address, all of them allowed.
 pub(crate) async fn resolve(
     network: &dyn NetworkStack,
     policy: &EgressPolicy,
@@ -174,7 +175,7 @@ pub(crate) async fn resolve(
     Ok(addresses)
 }
 
-/// An IPv6 address as it stands outside of URLs.
+/// Strips the brackets that surround an IPv6 address in a URL.
 fn without_brackets(host: &str) -> &str {
     host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host)
 }

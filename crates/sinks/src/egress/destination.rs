@@ -1,4 +1,4 @@
-//! Reads a destination's URL so that check, connection and signature see the same host.
+//! Parses destination URLs so that the policy check, the connection and the signature all use the same host.
 
 use std::net::IpAddr;
 
@@ -9,7 +9,7 @@ use super::EgressPolicy;
 
 const URL_CHARS_MAX: usize = 2048;
 
-/// The reason that a URL is no destination. The text says what to do.
+/// The reason that a URL is not a valid destination.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(crate) enum UrlError {
     #[error("is not a URL ({0}); write it as https://host/path")]
@@ -69,7 +69,7 @@ pub(crate) fn parse_url(text: &str, policy: &EgressPolicy) -> Result<Url, UrlErr
     }
 }
 
-/// The value of an `Authorization` header for the URL's user info, if it has one.
+/// Returns the `Authorization` header value for the URL's user info, if it has any.
 pub(crate) fn basic_authorization(url: &Url) -> Option<String> {
     if url.username().is_empty() && url.password().is_none() {
         return None;
@@ -80,7 +80,7 @@ pub(crate) fn basic_authorization(url: &Url) -> Option<String> {
     Some(format!("Basic {}", STANDARD.encode(user_info)))
 }
 
-/// `%41` becomes `A`; a '%' without two hex digits stands for itself.
+/// Decodes percent escapes. A '%' that is not followed by two hex digits is kept.
 fn percent_decoded(text: &str) -> Vec<u8> {
     let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|value| u8::try_from(value).ok());
     let mut decoded = Vec::with_capacity(text.len());

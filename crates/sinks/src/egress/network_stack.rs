@@ -1,4 +1,4 @@
-//! The seam of the network: names to addresses, addresses to byte streams. The system's own, or a simulation's.
+//! An abstraction over name resolution and connections, implemented by the operating system or by a simulation.
 
 use std::{
     io::{self, IoSlice},
@@ -15,15 +15,16 @@ use tokio::{
 
 use super::AccountBudget;
 
-/// Resolves names and opens connections. Knows no policy: the caller checks every address between the two.
+/// Resolves names and opens connections. It enforces no policy, so the caller must check each address before
+/// connecting.
 pub trait NetworkStack: Send + Sync + 'static {
-    /// The addresses of a name, with `port`.
+    /// Resolves `host` to socket addresses with the given `port`.
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>>;
 
     fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Socket>>;
 }
 
-/// The operating system's network, with the look-ups of one account.
+/// The operating system's network. DNS lookups count against one account's budget.
 pub(crate) struct SystemNetwork(pub(crate) AccountBudget);
 
 impl NetworkStack for SystemNetwork {

@@ -15,18 +15,18 @@ use super::{
     network_stack::{NetworkStack, Socket},
 };
 
-/// Longest head of an answer.
+/// The maximum size of the status line and headers of the proxy's response.
 const HEAD_BYTES_MAX: usize = 8 * 1024;
 
 /// An HTTP proxy for all connections of sinks.
 #[derive(Clone)]
 pub struct EgressProxy {
-    /// With credentials as user info.
+    /// The proxy's URL, with its credentials as user info.
     url: Url,
     resolves_names: bool,
 }
 
-/// The reason that a URL names no proxy. The text says what to do.
+/// The reason that a URL is not a valid proxy URL.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ProxyUrlError {
     #[error("is not a URL ({0}); write it as http://host:port")]
@@ -37,7 +37,7 @@ pub enum ProxyUrlError {
     Path,
 }
 
-/// The reason that the proxy gives no connection to a destination.
+/// The reason that a connection through the proxy failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProxyError {
     #[error("cannot connect to the operator's proxy: {}", .0.kind())]
@@ -53,10 +53,10 @@ pub(crate) enum ProxyError {
 }
 
 impl EgressProxy {
-    /// The proxy at `url`, such as `http://user:password@proxy.example:3128`.
+    /// Parses a proxy URL, such as `http://user:password@proxy.example:3128`.
     ///
     /// # Errors
-    /// If that is not the URL of an HTTP proxy.
+    /// Fails if `url` is not the URL of an HTTP proxy.
     pub fn new(url: &str) -> Result<Self, ProxyUrlError> {
         let url = Url::parse(url)?;
         if url.scheme() != "http" {
@@ -68,7 +68,7 @@ impl EgressProxy {
         Ok(Self { url, resolves_names: false })
     }
 
-    /// The proxy with these credentials, `USER:PASSWORD`, in place of those in its URL.
+    /// Replaces the URL's credentials with the given `USER:PASSWORD`.
     #[must_use]
     pub fn with_credentials(mut self, credentials: &Secret) -> Self {
         let credentials = credentials.expose();
@@ -78,23 +78,24 @@ impl EgressProxy {
         self
     }
 
-    /// The proxy gets names instead of addresses. It alone then keeps sinks out of networks that they must not reach.
+    /// Sends host names to the proxy instead of addresses. The proxy is then solely responsible for keeping sinks out
+    /// of forbidden networks.
     #[must_use]
     pub fn resolving_names(self) -> Self {
         Self { resolves_names: true, ..self }
     }
 
-    /// True if the proxy decides which address the connection to `host` leads to. A literal address is no name.
+    /// Returns true if the proxy resolves `host`. That is never the case for an IP address.
     pub(super) fn resolves(&self, host: &str) -> bool {
         self.resolves_names && !host.starts_with('[') && host.parse::<IpAddr>().is_err()
     }
 
-    /// With credentials, for clients that speak to the proxy themselves.
+    /// Returns the URL, including credentials, for clients that connect to the proxy directly.
     pub(crate) fn url(&self) -> &str {
         self.url.as_str()
     }
 
-    /// A connection to `target`, host and port.
+    /// Opens a tunnel to `target`, which is a host and port.
     pub(super) async fn connect(
         &self,
         network: &dyn NetworkStack,
@@ -117,7 +118,7 @@ impl EgressProxy {
         }
     }
 
-    /// The proxy is the operator's, wherever it is: the policy of addresses does not hold for it.
+    /// Connects to the proxy. The operator chose its address, so the egress policy does not apply.
     async fn reach(&self, network: &dyn NetworkStack) -> io::Result<Socket> {
         let host = self.url.host_str().unwrap_or_default();
         let port = self.url.port_or_known_default().unwrap_or(80);
@@ -137,7 +138,7 @@ impl EgressProxy {
     }
 }
 
-/// Reads the head of the answer to its end and not a byte further: what follows is the destination's.
+/// Reads exactly the status line and headers of the proxy's response. Any further bytes come from the destination.
 async fn read_status(socket: &mut Socket) -> Result<StatusCode, ProxyError> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -150,7 +151,7 @@ async fn read_status(socket: &mut Socket) -> Result<StatusCode, ProxyError> {
     status.and_then(|digits| StatusCode::from_bytes(digits).ok()).ok_or(ProxyError::NoProxy)
 }
 
-/// Without credentials.
+/// Omits the credentials.
 impl fmt::Debug for EgressProxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EgressProxy")

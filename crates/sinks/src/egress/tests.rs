@@ -61,7 +61,7 @@ fn boundaries_of_forbidden_networks_are_exact() {
 }
 
 #[test]
-fn ipv4_address_within_ipv6_is_judged_as_ipv4() {
+fn embedded_ipv4_address_is_checked_as_ipv4() {
     let policy = EgressPolicy::default();
     for forbidden in [
         "::ffff:127.0.0.1",
@@ -147,7 +147,7 @@ fn allowing_loopback_allows_nothing_else() {
 }
 
 #[test]
-fn answers_of_the_operators_networks_are_hidden_unless_the_operator_shows_them() {
+fn private_network_responses_are_hidden_by_default() {
     let policy = EgressPolicy {
         allow_cidrs: vec!["10.1.0.0/16".parse().unwrap(), "8.8.0.0/16".parse().unwrap()],
         allow_loopback: true,
@@ -170,7 +170,7 @@ fn answers_of_the_operators_networks_are_hidden_unless_the_operator_shows_them()
 }
 
 #[test]
-fn every_spelling_of_a_forbidden_host_is_refused() {
+fn every_spelling_of_a_forbidden_host_is_rejected() {
     let policy = EgressPolicy::default();
     for host in [
         "127.0.0.1",
@@ -210,7 +210,7 @@ fn every_spelling_of_a_forbidden_host_is_refused() {
 }
 
 #[test]
-fn ambiguous_or_unsupported_url_is_refused() {
+fn ambiguous_or_unsupported_url_is_rejected() {
     let policy = EgressPolicy::default();
     for (url, problem) in [
         ("https://example.com\\@127.0.0.1/", UrlError::Character("a backslash")),

@@ -1,4 +1,4 @@
-//! TLS of connections to sinks: whom they trust, and why a handshake failed.
+//! TLS configuration for sink connections, and descriptions of handshake failures.
 
 use std::{io, sync::Arc};
 
@@ -9,22 +9,22 @@ use rustls::{
     sign::{CertifiedKey, SingleCertAndKey},
 };
 
-/// Sessions that a sink with certificates of its own can resume. It has one destination.
+/// The TLS session cache size for a sink with custom certificates. Such a sink has only one destination.
 const SESSIONS_MAX: usize = 8;
 
-/// Certificates of a sink's own.
+/// A sink's custom certificates.
 #[derive(Default)]
 pub(crate) struct TlsCredentials {
-    /// Trusted in place of the system's authorities.
+    /// The CA certificates to trust instead of the system roots.
     pub(crate) authorities: Option<RootCertStore>,
-    /// Shown to a receiver that asks for one.
+    /// The client certificate to present if the receiver requests one.
     pub(crate) client: Option<CertifiedKey>,
 }
 
 /// The certificate authorities that the operating system trusts, or those in `SSL_CERT_FILE`.
 pub(crate) struct SystemRoots {
     roots: Arc<RootCertStore>,
-    /// Shared by all sinks without certificates of their own.
+    /// The configuration shared by all sinks without custom certificates.
     shared: Arc<ClientConfig>,
 }
 
@@ -45,7 +45,8 @@ impl SystemRoots {
         Self { roots, shared }
     }
 
-    /// For connections of a sink that trusts these authorities, unless it has its own.
+    /// Returns the TLS configuration for a sink. It trusts the system roots unless the sink has its own CA
+    /// certificates.
     pub(crate) fn client(&self, credentials: TlsCredentials) -> Arc<ClientConfig> {
         let TlsCredentials { authorities, client } = credentials;
         if authorities.is_none() && client.is_none() {
@@ -59,13 +60,13 @@ impl SystemRoots {
             }
             None => builder.with_no_client_auth(),
         };
-        // Never those of the shared configuration: a session carries the certificate that was shown when it began.
+        // Do not share the session cache: a resumed session keeps the client certificate from its original handshake.
         config.resumption = Resumption::in_memory_sessions(SESSIONS_MAX);
         Arc::new(config)
     }
 }
 
-/// For connections that are not encrypted.
+/// Returns a configuration that trusts no CA, for unencrypted connections.
 pub(super) fn trusting_nobody() -> Arc<ClientConfig> {
     Arc::new(builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth())
 }
@@ -76,8 +77,8 @@ pub(super) fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
         .expect("ring supports TLS 1.2 and 1.3")
 }
 
-/// Says for the sink's owner why TLS failed; none if `error` is another one. Names in the receiver's certificate are left
-/// out: it may be in the operator's own network.
+/// Describes a TLS failure for the sink's owner, or returns `None` if `error` is not a TLS error. Omits the names in
+/// the receiver's certificate, because the receiver may be in the operator's private network.
 pub(crate) fn problem(error: &io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref::<Error>()?;
     let problem = match error {

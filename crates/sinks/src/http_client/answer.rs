@@ -1,4 +1,4 @@
-//! The outcome of a request's events, from the answer or from the error that came instead.
+//! Maps an HTTP response or a request error to a delivery outcome.
 
 use std::{error::Error, io, time::Duration};
 
@@ -17,10 +17,11 @@ use crate::{
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 const BODY_BYTES_MAX: usize = 64 * 1024;
 const EXCERPT_BYTES_MAX: usize = 1024;
-/// Short, because the head alone decides the outcome; the body decides only if the connection can be used again.
+/// The timeout for reading a body. It is short because the status and headers determine the outcome, and the body only
+/// determines whether the connection can be reused.
 const BODY_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The state of an answer's body when reading stopped.
+/// Whether the response body was read to its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BodyEnd {
     /// The connection can carry another request.
@@ -28,8 +29,8 @@ pub(super) enum BodyEnd {
     NotReached,
 }
 
-/// Reads the body within limits and gives the outcome, with the body's beginning if `text` is shown. `now` is in Unix
-/// seconds.
+/// Reads the response body, within size and time limits, and returns the outcome. The outcome includes the start of the
+/// body if `text` allows it. `now` is in Unix seconds.
 pub(super) async fn read(
     response: Response<Incoming>,
     text: AnswerText,
@@ -70,12 +71,13 @@ impl From<RequestError> for Outcome {
     }
 }
 
-/// With TLS 1.3 a receiver refuses a client certificate after the handshake, in place of an answer.
+/// Detects a rejected client certificate. With TLS 1.3, the rejection arrives after the handshake, instead of a
+/// response.
 fn refused_handshake(error: &hyper::Error) -> Option<String> {
     error.source()?.downcast_ref::<io::Error>().and_then(tls_problem)
 }
 
-/// Gives up after [`BODY_BYTES_MAX`]. `excerpt` gets the first bytes.
+/// Reads at most [`BODY_BYTES_MAX`] of the body, and copies its start to `excerpt`.
 async fn read_to_end(body: &mut Incoming, excerpt: &mut Vec<u8>) -> BodyEnd {
     let mut received = 0;
     while let Some(frame) = body.frame().await {
@@ -91,10 +93,10 @@ async fn read_to_end(body: &mut Incoming, excerpt: &mut Vec<u8>) -> BodyEnd {
     BodyEnd::Reached
 }
 
-/// The outcome that an HTTP status means for all events of its request.
+/// Maps an HTTP status to the outcome for all events in the request.
 ///
-/// Refused credentials and a destination that is gone are conditions of the sink, not of the event: no event is
-/// given up for them. A redirect is a wrong destination.
+/// Rejected credentials, a removed endpoint and a redirect are problems of the sink, so they do not cause any event to
+/// be dead-lettered.
 fn outcome(status: StatusCode, after: Option<Duration>, excerpt: &[u8]) -> Outcome {
     if status.is_success() {
         return Outcome::Delivered { status: status.as_u16() };
@@ -125,7 +127,7 @@ fn outcome(status: StatusCode, after: Option<Duration>, excerpt: &[u8]) -> Outco
     }
 }
 
-/// `Retry-After` in seconds or as an HTTP date, at most an hour. A date in the past means no delay.
+/// Parses `Retry-After` as seconds or an HTTP date, capped at one hour. A date in the past means no delay.
 fn retry_after(headers: &HeaderMap, now: i64) -> Option<Duration> {
     let value = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let wait = if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -137,7 +139,7 @@ fn retry_after(headers: &HeaderMap, now: i64) -> Option<Duration> {
     Some(wait.min(RETRY_AFTER_MAX))
 }
 
-/// Names the failed step without telling a tenant the addresses that the name resolved to.
+/// Describes the step that failed without revealing the resolved addresses to the tenant.
 fn dial_failure(error: &DialError) -> Failure {
     match error {
         DialError::Forbidden => Failure::new(Failure::ADDRESS_FORBIDDEN, &error.to_string()),
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unavailable_receiver_that_names_a_time_throttles() {
+    fn unavailable_with_retry_after_counts_as_throttling() {
         let after = Some(Duration::from_secs(3));
         let answer = outcome(StatusCode::SERVICE_UNAVAILABLE, after, b"");
         assert!(matches!(answer, Outcome::Throttled { after: Some(named), .. } if Some(named) == after));

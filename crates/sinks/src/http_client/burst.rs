@@ -1,4 +1,5 @@
-//! Tells the first requests after a pause from those of a sink that stays busy, as TCP's restart after idle does (RFC 5681, 4.1). Pure.
+//! Distinguishes the first requests after a pause from sustained traffic, like TCP's restart after idle (RFC 5681,
+//! 4.1).
 
 use std::{ops::Range, time::Duration};
 
@@ -12,7 +13,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 pub(super) struct Burst(Option<Range<Instant>>);
 
 impl Burst {
-    /// Adds a request, and answers the start of its burst.
+    /// Records a request and returns the start time of its burst.
     pub(super) fn join(&mut self, now: Instant) -> Instant {
         let start =
             self.0.take().filter(|burst| now < burst.end + PAUSE_MIN).map_or(now, |burst| burst.start);

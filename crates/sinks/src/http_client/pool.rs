@@ -1,7 +1,7 @@
-//! The connections of one sink, kept alive between requests.
+//! A sink's pool of keep-alive connections.
 //!
-//! Connections are never shared between sinks, hence not between tenants. The policy of addresses is applied to each
-//! new connection.
+//! Connections are never shared between sinks, and therefore never between tenants. The egress policy is checked for
+//! each new connection.
 
 use std::{
     collections::VecDeque,
@@ -30,12 +30,13 @@ use crate::{
     egress::{AccountBudget, AnswerText, ConnectionPermit, Connector, DialError, OpenConnection},
 };
 
-/// Shorter than the 5 s after which many servers close, so that a request rarely meets a closing connection.
+/// The idle timeout. Many servers close idle connections after 5 s, so staying below that avoids most races with a
+/// close.
 const IDLE_MAX: Duration = Duration::from_secs(4);
 /// Time from the start of a burst in which its requests wait for a busy connection, if connections are scarce.
 const REUSE_WAIT_MAX: Duration = Duration::from_millis(250);
 const CONNECTIONS_IDLE_MAX: usize = 256;
-/// Read buffer of a connection, and so the limit of an answer's head.
+/// The size of a connection's read buffer, which also limits the size of the response headers.
 const BUFFER_BYTES_MAX: usize = 16 * 1024;
 
 pub(super) struct PooledConnection {
@@ -43,7 +44,7 @@ pub(super) struct PooledConnection {
     pub(super) answer_text: AnswerText,
 }
 
-/// The right to one connection, which counts as the pool's from before it is dialled.
+/// A permit for one connection. The connection counts as part of the pool even before it is dialled.
 pub(super) struct DialPermit {
     _budget: ConnectionPermit,
     _counted: TaskTrackerToken,
@@ -61,11 +62,11 @@ pub(super) struct Pool {
     reuse_wait_max: Duration,
 }
 
-/// Connections without a request, the longest idle first.
+/// The idle connections, longest idle first.
 #[derive(Default)]
 struct Idle {
     connections: VecDeque<IdleConnection>,
-    /// A task runs that closes connections at the end of their idle time.
+    /// Whether the task that closes expired idle connections is running.
     has_closer: bool,
     /// Under this lock because each request takes it anyway.
     burst: Burst,
@@ -76,21 +77,21 @@ struct IdleConnection {
     connection: PooledConnection,
 }
 
-/// The reason that a request got no answer.
+/// The reason that a request received no response.
 pub(super) enum RequestError {
     Dial(DialError),
-    /// The account had no room for another connection for too long.
+    /// The wait for a permit from the account's connection budget timed out.
     NoPermit(Failure),
-    /// There is a connection, and nothing may be sent any more.
+    /// A connection was available, but sending was no longer allowed.
     Withheld,
-    /// Connected, but no head of an answer in time.
+    /// The response headers did not arrive in time.
     Timeout,
     /// The connection ended, or the peer did not speak HTTP.
     Lost(hyper::Error),
 }
 
 impl RequestError {
-    /// The connection ended; the peer sent nothing that is not HTTP.
+    /// Returns true if the connection closed without the peer sending invalid HTTP.
     fn is_lost_connection(&self) -> bool {
         matches!(self, Self::Lost(error) if !error.is_parse() && !error.is_parse_too_large())
     }
@@ -126,7 +127,7 @@ impl Pool {
         self.reuse_wait_max = wait_max;
     }
 
-    /// Waits until the account may have another connection; none if an idle one is there instead.
+    /// Waits for a permit to open a connection. Returns `None` if an idle connection is available instead.
     pub(super) async fn permit(&self) -> Result<Option<DialPermit>, RequestError> {
         let (burst_start, has_idle) = {
             let mut idle = self.idle.lock();
@@ -138,8 +139,8 @@ impl Pool {
         self.dial_permit().await.map(Some)
     }
 
-    /// True if a busy connection came back. Without this wait, the bursts of many sinks evict each other's connections, and
-    /// every request pays for a handshake.
+    /// Waits for a busy connection to become idle, and returns true if one did. Without this wait, bursts from many
+    /// sinks would evict each other's connections, and every request would need a handshake.
     async fn wait_for_reuse(&self, deadline: Instant) -> bool {
         let returned = async {
             while !self.idle.lock().has_ready() {
@@ -157,12 +158,13 @@ impl Pool {
         Ok(DialPermit { _budget: budget, _counted: counted })
     }
 
-    /// Sends `request` and waits for the head of the answer until `deadline`. The connection can be
-    /// [put back](Self::put_back) when the answer's body was read to its end.
+    /// Sends `request` and waits until `deadline` for the response headers. After reading the whole body, the caller
+    /// can return the connection with [`Self::put_back`].
     ///
-    /// A request that an idle connection returns unsent, because the peer has just closed it, goes out on another one. So
-    /// does, once and on a new connection, one that an idle connection lost without an answer: most likely the peer closed
-    /// it while the request was on its way, which says nothing of sink or event. The peer may get that request twice.
+    /// If the peer has just closed an idle connection and the request was not sent, it is sent on another connection.
+    /// If an idle connection is lost after sending but before the response, the request is repeated once on a new
+    /// connection. The peer most likely closed it while the request was in flight, which is not a failure of the sink
+    /// or the event. The peer may receive that request twice.
     pub(super) async fn send(
         &self,
         request: impl Fn() -> Request<Full<Bytes>>,
@@ -188,7 +190,7 @@ impl Pool {
         }
         let permit = match permit {
             Some(permit) => permit,
-            // The idle connection went to another request meanwhile.
+            // Another request has taken the idle connection.
             None => timeout_at(deadline, self.dial_permit()).await.map_err(|_| RequestError::Timeout)??,
         };
         let mut connection = self.connect(permit, deadline).await?;
@@ -202,9 +204,9 @@ impl Pool {
         }
     }
 
-    /// Keeps a connection whose last answer was read to its end.
+    /// Returns a connection to the pool. Its last response must have been read completely.
     pub(super) fn put_back(&self, connection: PooledConnection) {
-        // A request of the account that waits can use the permit at once, and the connection only if it is of this sink.
+        // Any waiting request of the account can use the permit, but only this sink's requests can use the connection.
         if connection.requests.is_closed() || self.connector.budget().is_awaited() {
             return;
         }
@@ -252,7 +254,7 @@ impl Idle {
         self.connections.iter().rev().any(|idle| idle.connection.requests.is_ready())
     }
 
-    /// The most recently used connection that can take a request at once.
+    /// Removes and returns the most recently used connection that is ready for a request.
     fn take(&mut self) -> Option<PooledConnection> {
         for index in (0..self.connections.len()).rev() {
             let requests = &self.connections[index].connection.requests;
@@ -266,7 +268,7 @@ impl Idle {
     }
 }
 
-/// A request without an answer on one connection.
+/// A request that received no response on one connection.
 struct ExchangeError {
     error: RequestError,
     /// The request, if no byte of it was sent.

@@ -1,4 +1,4 @@
-//! The outcome of a request's events, from the service's answer or from the error that came instead.
+//! Maps a Kinesis response or a request error to delivery outcomes.
 
 use std::error::Error;
 
@@ -14,7 +14,7 @@ use crate::{
     failure::root_cause,
 };
 
-/// One outcome for each of `count` records, by position.
+/// Returns one outcome for each of `count` records, in order.
 pub(super) fn by_record(output: &PutRecordsOutput, count: usize, text: AnswerText) -> Vec<Outcome> {
     let results = output.records();
     if results.len() != count {
@@ -33,7 +33,7 @@ fn record_outcome(result: &PutRecordsResultEntry, text: AnswerText) -> Outcome {
     }
 }
 
-/// The service's own words, where they are shown.
+/// Returns the service's error code and message if they may be shown, and a generic message otherwise.
 fn said(code: &str, message: Option<&str>, text: AnswerText) -> String {
     match text {
         AnswerText::Shown => format!("{code}: {}", message.unwrap_or("no message")),
@@ -41,9 +41,9 @@ fn said(code: &str, message: Option<&str>, text: AnswerText) -> String {
     }
 }
 
-/// The outcome of all `count` records of a request that failed as a whole.
+/// Returns the outcome for all `count` records of a request that failed as a whole.
 ///
-/// An invalid request does not name the invalid record. Only with one record is that record to blame.
+/// A validation error does not identify the invalid record, so a record is blamed only if it was the only one.
 pub(super) fn for_all(error: &SdkError<PutRecordsError>, count: usize, text: AnswerText) -> Outcome {
     let answered = match error {
         SdkError::ServiceError(answered) => answered,
@@ -83,7 +83,7 @@ fn retry(why: Failure) -> Outcome {
     Outcome::Retry { after: None, why }
 }
 
-/// Names the step that failed before an answer was read, without telling a tenant the addresses of a name.
+/// Describes a failure that occurred before a response arrived, without revealing resolved addresses to the tenant.
 fn no_answer(error: &SdkError<PutRecordsError>) -> Failure {
     if let Some(dial) = dial_error(error) {
         return match dial {

@@ -1,4 +1,4 @@
-//! Amazon resource names, checked so strictly that no part of a name can change the host that is connected to.
+//! Parses Amazon Resource Names (ARNs), strictly enough that no part of an ARN can redirect requests to another host.
 
 const STREAM_NAME_CHARS_MAX: usize = 128;
 const ROLE_NAME_CHARS_MAX: usize = 576;
@@ -25,7 +25,7 @@ impl<'a> StreamArn<'a> {
     }
 }
 
-/// The partition of `arn:PARTITION:iam::ACCOUNT:role/NAME`.
+/// Returns the partition of `arn:PARTITION:iam::ACCOUNT:role/NAME`.
 pub(super) fn role_partition(text: &str) -> Option<&str> {
     let [partition, service, region, account, resource] = parts(text)?;
     let name = resource.strip_prefix("role/")?;

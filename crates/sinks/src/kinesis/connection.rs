@@ -34,7 +34,8 @@ use crate::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Above the longest timeout of a sink, which alone decides about its requests. Ends those for credentials.
+/// The SDK's operation timeout, which bounds credential requests. It exceeds the maximum sink timeout, so it never
+/// affects the sink's own requests.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(31);
 const SESSION_NAME: &str = "fanfare";
 
@@ -55,7 +56,7 @@ struct Role {
     external_id: Option<String>,
 }
 
-/// An endpoint chosen by the tenant, and the policy of addresses for it.
+/// A tenant's custom endpoint and the egress policy that applies to it.
 #[derive(Clone)]
 struct Endpoint {
     url: String,
@@ -63,8 +64,8 @@ struct Endpoint {
     privacy: EndpointPrivacy,
 }
 
-/// Is what the endpoint answers hidden? From the first address on whose answers are, as the client does not tell which
-/// address answered.
+/// Whether the endpoint's responses are hidden. The client does not report which address responded, so they stay hidden
+/// once the endpoint has resolved to any private address.
 #[derive(Clone, Debug, Default)]
 struct EndpointPrivacy(Arc<AtomicBool>);
 
@@ -113,7 +114,7 @@ impl StreamAccess {
         &self.arn
     }
 
-    /// The part that the sink's owner may see of answers that have come.
+    /// Returns whether the sink's owner may see the responses received so far.
     pub(super) fn answer_text(&self) -> AnswerText {
         match &self.endpoint {
             Some(endpoint) if endpoint.privacy.0.load(Ordering::Acquire) => AnswerText::Hidden,
@@ -121,7 +122,7 @@ impl StreamAccess {
         }
     }
 
-    /// A client with credentials; it connects with its first request.
+    /// Creates a client with credentials. It connects on its first request.
     pub(super) async fn connect(&self, budget: &AccountBudget) -> Client {
         let base = self.base_config(budget).await;
         let mut config = aws_sdk_kinesis::config::Builder::from(&base);
@@ -161,8 +162,8 @@ impl StreamAccess {
     }
 }
 
-/// Goes through the proxy, if there is one, except for plain `http`: that is how a machine asks its own cloud for
-/// credentials.
+/// Creates an HTTP client that uses the proxy, if there is one. Plain `http` bypasses the proxy, because it is used to
+/// fetch credentials from the cloud's metadata service.
 fn unrestricted_http(budget: AccountBudget, proxy: Option<EgressProxy>) -> SharedHttpClient {
     Builder::new().build_with_connector_fn(move |settings, components| {
         let proxy = proxy.as_ref().map(|proxy| ProxyConfig::https(proxy.url()).expect("the URL was checked"));
@@ -213,8 +214,8 @@ fn role(
     Ok(Some(Role { arn: arn.clone(), external_id: config.external_id.clone() }))
 }
 
-/// Refuses a missing role unless the operator allows the node's own credentials: the tenant may have no right to the
-/// stream.
+/// Rejects a missing role unless the operator allows the node's credentials, because the tenant may not be authorized
+/// to write to the stream.
 fn no_role(config: &KinesisSink, policy: &EgressPolicy) -> Result<Option<Role>, ConfigError> {
     if config.external_id.is_some() {
         return Err(ConfigError::new(
@@ -260,7 +261,7 @@ fn endpoint(config: &KinesisSink, policy: &EgressPolicy) -> Result<Option<Endpoi
     Ok(Some(Endpoint { url, policy: Arc::new(policy.clone()), privacy }))
 }
 
-/// Resolves the names of the service, with the account's look-ups.
+/// Resolves AWS host names within the account's DNS lookup budget.
 #[derive(Clone, Debug)]
 struct UnrestrictedResolver {
     budget: AccountBudget,
@@ -275,7 +276,7 @@ impl ResolveDns for UnrestrictedResolver {
     }
 }
 
-/// Resolves names to allowed addresses only. Literal addresses never get here: the URL's check covers them.
+/// Resolves host names to allowed addresses only. IP addresses bypass the resolver and are checked with the URL.
 #[derive(Clone, Debug)]
 struct RestrictedResolver {
     policy: Arc<EgressPolicy>,

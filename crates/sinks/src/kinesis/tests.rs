@@ -143,7 +143,7 @@ async fn record_is_the_event_under_its_own_key() {
 }
 
 #[tokio::test]
-async fn answer_for_another_number_of_records_settles_none() {
+async fn response_with_wrong_record_count_settles_nothing() {
     let body =
         json!({"FailedRecordCount": 0, "Records": [{"SequenceNumber": "1", "ShardId": "s"}]}).to_string();
     let service = Receiver::start(move |_| answer_with(200, body.clone())).await;
@@ -153,7 +153,7 @@ async fn answer_for_another_number_of_records_settles_none() {
 }
 
 #[tokio::test]
-async fn request_refused_as_a_whole_has_one_outcome() {
+async fn rejected_request_has_one_outcome_for_all_records() {
     for (status, code, events, expected) in [
         (400, "ProvisionedThroughputExceededException", 2, ("throttled", Failure::THROTTLED)),
         (400, "KMSThrottlingException", 1, ("throttled", Failure::THROTTLED)),
@@ -184,7 +184,7 @@ async fn request_refused_as_a_whole_has_one_outcome() {
 }
 
 #[tokio::test]
-async fn words_of_a_private_endpoint_are_hidden_from_the_owner() {
+async fn private_endpoint_errors_are_hidden_from_the_owner() {
     let refusal = json!({"__type": "Secret", "message": "of the network"}).to_string();
     let refusing = Receiver::start(move |_| answer_with(400, refusal.clone())).await;
     let partial = service(|_| Some("Secret")).await;

@@ -17,7 +17,7 @@ type JsonMembers<'a> = BTreeMap<&'a str, &'a RawValue>;
 struct TrackCall<'a> {
     r#type: &'static str,
     event: &'a str,
-    /// Segment drops repeats by it.
+    /// Segment deduplicates calls by this ID.
     message_id: String,
     #[serde(flatten)]
     user: TrackedUser<'a>,
@@ -41,7 +41,7 @@ struct TrackContext<'a> {
 }
 
 /// # Errors
-/// If Segment would drop the call: it is too large, has no user, or its data is no object.
+/// Fails if Segment would drop the call because it is too large, has no user, or its data is not an object.
 pub(super) fn encode(delivery: &Delivery, user_id_pointer: Option<&str>) -> Result<String, Failure> {
     let unfit = |message: &str| Failure::new(Failure::ENCODING, message);
     let mut json = Vec::new();
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_segment_would_drop_in_silence_is_refused() {
+    fn call_that_segment_would_silently_drop_is_rejected() {
         let large = format!(r#"{{"id": "{}"}}"#, "x".repeat(CALL_BYTES_MAX / 2));
         for (data, pointer, class) in [
             ("[1]", None, Failure::ENCODING),

@@ -1,4 +1,4 @@
-//! Certificates that a webhook has of its own: whom it trusts, and what it shows to receivers that ask.
+//! A webhook's custom CA certificates and client certificate.
 
 use fanfare_model::Timestamp;
 use fanfare_proto::v1::WebhookSink;
@@ -17,7 +17,7 @@ const AUTHORITIES: &str = "webhook.ca_certificates";
 const CERTIFICATE: &str = "webhook.client_certificate";
 const KEY: &str = "webhook.client_key";
 
-/// The certificates of `config`, for a receiver at `origin`.
+/// Parses and validates the certificates in `config` for a receiver at `origin`.
 pub(super) fn credentials(config: &WebhookSink, origin: &Uri) -> Result<TlsCredentials, ConfigError> {
     let is_plain = origin.scheme_str() == Some("http");
     for (field, is_given) in [
@@ -48,7 +48,7 @@ fn client_identity(config: &WebhookSink) -> Result<Option<CertifiedKey>, ConfigE
     }
 }
 
-/// The reason for which no receiver would take the certificate any more.
+/// Returns a failure if the client certificate has expired.
 pub(super) fn expired(expires: Option<Timestamp>, now_ms: u64) -> Option<Failure> {
     let expires = expires.filter(|expires| expires.0 <= now_ms)?;
     let date =
@@ -87,7 +87,7 @@ fn certified_key(chain: &str, key: &str) -> Result<CertifiedKey, ConfigError> {
 }
 
 fn certificates(field: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
-    // Certificates are shown in answers.
+    // API responses include certificates, so a private key here would leak.
     if pem.contains("PRIVATE KEY") {
         return Err(ConfigError::new(
             field,
@@ -104,7 +104,7 @@ fn certificates(field: &'static str, pem: &str) -> Result<Vec<CertificateDer<'st
     }
 }
 
-/// End of a certificate's validity (RFC 5280, 4.1). What rustls has parsed does not tell it.
+/// Returns a certificate's `notAfter` time (RFC 5280, 4.1), which rustls does not expose.
 fn not_after(certificate: &[u8]) -> Option<Timestamp> {
     /// `[0]`, which holds the version.
     const VERSION: u8 = 0xa0;
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn end_of_validity_is_read_in_both_forms_of_time() {
+    fn expiry_is_parsed_in_both_time_formats() {
         let key = KeyPair::generate().unwrap();
         for (year, seconds) in
             [(1950, 0), (2049, 2_493_072_000), (2050, 2_524_608_000), (9999, 253_370_764_800)]

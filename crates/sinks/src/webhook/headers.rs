@@ -1,4 +1,4 @@
-//! Headers that an owner adds to a webhook's requests: credentials and tags, and nothing that routes or frames a request.
+//! Custom webhook headers. They may carry credentials and tags, but must not affect request routing or framing.
 
 use fanfare_proto::v1::WebhookHeader;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -6,10 +6,11 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use crate::ConfigError;
 
 const HEADERS_MAX: usize = 16;
-/// Name and value together.
+/// The maximum combined size of a header's name and value.
 const HEADER_BYTES_MAX: usize = 2048;
 
-/// Beginnings of names that proxies, frameworks and the metadata services of clouds obey, and that of Twilio's signature.
+/// Reserved name prefixes: those that control proxies, frameworks and cloud metadata services, and Twilio's signature
+/// header.
 const RESERVED: [&str; 12] = [
     "x-aws-ec2-metadata",
     "x-client-ip",
@@ -42,7 +43,7 @@ pub(super) fn complete(headers: &mut [WebhookHeader], stored: &[WebhookHeader]) 
 }
 
 /// # Errors
-/// If a header is not allowed, or is in `headers` already. The problem never shows a value.
+/// Fails if a header is not allowed or is already in `headers`. The error never includes a header value.
 pub(super) fn add(headers: &mut HeaderMap, own: &[WebhookHeader]) -> Result<(), ConfigError> {
     let wrong = |problem: String| ConfigError::new("webhook.headers", problem);
     if own.len() > HEADERS_MAX
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_and_tags_are_taken_and_nothing_that_steers_a_request() {
+    fn only_credential_and_tag_headers_are_allowed() {
         for name in ["authorization", "x-tenant", "dd-api-key", "private-token"] {
             assert!(is_taken(name, "Bearer a"), "{name}");
         }

@@ -1,4 +1,4 @@
-//! An event as the query of a GET request: one parameter for each attribute, and `data` as JSON.
+//! Encodes an event as the query string of a GET request, with one parameter for each attribute and `data` as JSON.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use url::form_urlencoded::Serializer;
 
 use crate::Failure;
 
-/// With the longest destination this is the 8 KiB that common servers take as a request line.
+/// Together with the longest destination URL, this fits the 8 KiB request line that common servers accept.
 const QUERY_BYTES_MAX: usize = 6 << 10;
 
 /// # Errors
-/// If `event` is no JSON object, or too large for a URL.
+/// Fails if `event` is not a JSON object or is too large for a URL.
 pub(super) fn of_json(event: &[u8]) -> Result<Vec<u8>, Failure> {
     let members: BTreeMap<&str, &RawValue> =
         serde_json::from_slice(event).map_err(|error| Failure::new(Failure::ENCODING, &error.to_string()))?;

@@ -1,4 +1,4 @@
-//! Signatures by which a receiver knows the sender of a request: Standard Webhooks
+//! Request signatures that let a receiver authenticate the sender: Standard Webhooks
 //! (<https://github.com/standard-webhooks/standard-webhooks/blob/main/spec/standard-webhooks.md>) and Twilio's
 //! `X-Twilio-Signature`.
 
@@ -18,7 +18,7 @@ const SECRET_BYTES_MAX: usize = 64;
 pub(super) struct Signer(Hmac<Sha256>);
 
 impl Signer {
-    /// None if `secret` is not `whsec_` and base64 of 24 to 64 bytes.
+    /// Returns `None` unless `secret` is `whsec_` followed by 24 to 64 bytes in base64.
     pub(super) fn new(secret: &str) -> Option<Self> {
         let key = STANDARD.decode(secret.strip_prefix(SECRET_PREFIX)?).ok()?;
         if !(SECRET_BYTES_MIN..=SECRET_BYTES_MAX).contains(&key.len()) {
@@ -27,7 +27,8 @@ impl Signer {
         Hmac::new_from_slice(&key).ok().map(Self)
     }
 
-    /// The value of `webhook-signature`. `message_id` has no '.', else two messages could share a signature.
+    /// Returns the `webhook-signature` value. `message_id` must not contain '.', or two messages could share a
+    /// signature.
     pub(super) fn sign(&self, message_id: &str, timestamp: &str, body: &[u8]) -> String {
         let mut mac = self.0.clone();
         for part in [message_id.as_bytes(), b".", timestamp.as_bytes(), b".", body] {
@@ -70,14 +71,16 @@ impl TwilioSigner {
     }
 }
 
-/// The `webhook-id` of one event: `evt_` and 32 hex digits of a hash over source and id, the same for every attempt.
+/// Returns an event's `webhook-id`: `evt_` followed by 32 hex digits of a hash of its identity. It is the same for
+/// every attempt.
 ///
-/// An event's identity is both: two sources may use one id, and a receiver must not take the second event for a repeat.
+/// The hash includes the source because two sources may use the same ID, and a receiver must not discard the second
+/// event as a duplicate.
 pub(crate) fn message_id(event: &Event<'_>) -> String {
     fingerprint("evt_", &Vec::from_iter(identity(event)))
 }
 
-/// Source and id, and the account where the event names one: two subaccounts may use the same source and id.
+/// Returns the event's source, its ID and, if present, its account. Two subaccounts may use the same source and ID.
 pub(super) fn identity<'a>(event: &Event<'a>) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
     let account = event.text_attribute(ACCOUNT_ATTRIBUTE).map(|account| (ACCOUNT_ATTRIBUTE, account));
     [(event.source, event.id)].into_iter().chain(account)

@@ -20,7 +20,7 @@ use crate::{
 const BATCH_EVENTS_MAX: u32 = 1000;
 const AUTH_TOKEN_BYTES_MAX: usize = 256;
 
-/// Makes signed requests.
+/// Builds signed requests.
 pub(super) struct RequestTemplate {
     method: Method,
     origin: Uri,
@@ -36,17 +36,17 @@ pub(super) struct RequestTemplate {
     next_twilio: Option<NextTwilioSigner>,
 }
 
-/// Signer with the secret before the last rotation.
+/// A signer that uses the secret from before the last rotation.
 struct PreviousSigner {
     signer: Signer,
-    /// First Unix second at which it signs no more.
+    /// When the secret expires, in Unix seconds.
     expires: i64,
 }
 
-/// Signer with the auth token that takes over.
+/// A signer that uses the next auth token during a rotation.
 struct NextTwilioSigner {
     signer: TwilioSigner,
-    /// First Unix second at which it signs.
+    /// When the token takes effect, in Unix seconds.
     since: i64,
 }
 
@@ -98,8 +98,8 @@ impl RequestTemplate {
         self.method == Method::GET
     }
 
-    /// A signed request. `message_id` is made of visible ASCII characters, `now` is in Unix seconds.
-    /// GET has `body`, which is URL-encoded then, at the end of its query.
+    /// Builds a signed request. `message_id` must be visible ASCII, and `now` is in Unix seconds. For GET, `body` must
+    /// be URL-encoded and is appended to the query string.
     pub(super) fn request(&self, message_id: &str, body: Bytes, now: i64) -> Request<Full<Bytes>> {
         let timestamp = now.to_string();
         let mut signature = self.signer.sign(message_id, &timestamp, &body);
@@ -187,7 +187,7 @@ fn twilio_signer(auth_token: &str) -> Result<TwilioSigner, ConfigError> {
     })
 }
 
-/// The headers that never change. None if a part of the URL cannot stand in a header.
+/// Returns the headers that all requests share, or `None` if part of the URL is not a valid header value.
 ///
 /// Receivers written for Twilio parse only `application/json`; all others get the media type of CloudEvents.
 fn headers(config: &WebhookSink, url: &Url) -> Option<HeaderMap> {

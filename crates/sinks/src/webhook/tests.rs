@@ -161,7 +161,7 @@ async fn single_event_arrives_as_one_signed_object() {
 }
 
 #[tokio::test]
-async fn nothing_is_sent_that_may_not_be_by_the_time_there_is_a_connection() {
+async fn may_send_is_checked_after_connecting() {
     let receiver = Receiver::answering(200).await;
     let sink = sink(&config(&receiver.url()));
     assert_eq!(sink.attempt(vec![fixture::delivery(1)], &|| false).await, [Outcome::Withheld]);
@@ -172,7 +172,7 @@ async fn nothing_is_sent_that_may_not_be_by_the_time_there_is_a_connection() {
 }
 
 #[tokio::test]
-async fn a_rotated_secret_signs_beside_the_new_one_until_it_expires() {
+async fn previous_secret_also_signs_until_it_expires() {
     const OLD: &str = "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD";
     let receiver = Receiver::answering(200).await;
     let now = Environment::system().clock().unix_ms();
@@ -273,7 +273,7 @@ async fn sink_with_a_twilio_token_sends_requests_like_twilio() {
 }
 
 #[tokio::test]
-async fn a_webhook_is_signed_with_the_next_auth_token_once_its_time_has_come() {
+async fn next_auth_token_signs_once_it_takes_effect() {
     let receiver = Receiver::answering(200).await;
     let now = Environment::system().clock().unix_ms();
     let secret = |text: &str| Secret::new(text.to_owned());
@@ -331,7 +331,7 @@ async fn retry_after_reaches_the_outcome() {
 }
 
 #[tokio::test]
-async fn answers_of_private_addresses_are_hidden_from_the_owner() {
+async fn private_address_responses_are_hidden_from_the_owner() {
     let receiver = Receiver::start(|_| answer_with(500, "secret of the network")).await;
     let named = format!("http://localhost:{}/", receiver.address().port());
     let loopback = vec!["127.0.0.0/8".parse().unwrap(), "::1/128".parse().unwrap()];
@@ -355,7 +355,7 @@ async fn answers_of_private_addresses_are_hidden_from_the_owner() {
 }
 
 #[tokio::test]
-async fn connection_is_reused_only_after_the_end_of_the_answer() {
+async fn connection_is_reused_only_after_a_complete_response() {
     let receiver = Receiver::answering(200).await;
     let sink = sink(&config(&receiver.url()));
     for _ in 0..20 {
@@ -594,7 +594,7 @@ fn wire_head(delivery: Delivery) -> String {
 }
 
 #[tokio::test]
-async fn get_carries_the_event_in_a_signed_query_beside_the_owners_headers() {
+async fn get_sends_a_signed_query_and_custom_headers() {
     let receiver = Receiver::answering(200).await;
     let headers = vec![WebhookHeader { name: "x-tenant".to_owned(), value: "acme".to_owned() }];
     let config = WebhookSink {

@@ -46,7 +46,7 @@ fn seconds(seconds: i64) -> Option<prost_types::Duration> {
 }
 
 #[tokio::test]
-async fn secrets_are_answered_once_at_their_creation() {
+async fn secrets_are_returned_only_on_creation() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let mut client = caller.sinks.clone();
@@ -78,7 +78,7 @@ async fn secrets_are_answered_once_at_their_creation() {
 }
 
 #[tokio::test]
-async fn an_update_changes_what_its_mask_names() {
+async fn update_changes_only_masked_fields() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let given = with(|webhook| {
@@ -150,7 +150,7 @@ fn expired_certificate() -> (String, String) {
 }
 
 #[tokio::test]
-async fn key_of_a_certificate_is_kept_hidden_and_goes_with_it() {
+async fn client_key_is_hidden_and_removed_with_its_certificate() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let (one, other) = (client_certificate(), client_certificate());
@@ -197,7 +197,7 @@ async fn key_of_a_certificate_is_kept_hidden_and_goes_with_it() {
 }
 
 #[tokio::test]
-async fn delivery_settings_are_kept_changed_by_mask_and_refused_by_field() {
+async fn delivery_settings_are_stored_updated_and_validated() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let given = DeliverySettings {
@@ -256,7 +256,7 @@ async fn absent_webhook_settings_have_defaults() {
 }
 
 #[tokio::test]
-async fn sinks_that_could_not_deliver_are_refused_by_field() {
+async fn invalid_sink_is_rejected_with_the_field_name() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let table = [
@@ -342,7 +342,7 @@ async fn credentials_in_a_destination_are_masked_and_survive_an_update() {
 }
 
 #[tokio::test]
-async fn a_rotated_secret_is_answered_once_and_the_old_one_stays_for_a_while() {
+async fn rotation_returns_the_new_secret_once_and_keeps_the_old_one_temporarily() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let mut client = caller.sinks.clone();
@@ -384,7 +384,7 @@ async fn a_rotated_secret_is_answered_once_and_the_old_one_stays_for_a_while() {
 }
 
 #[tokio::test]
-async fn a_test_tells_whether_the_receiver_takes_events() {
+async fn test_sink_reports_whether_the_receiver_accepts_events() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let mut client = caller.sinks.clone();
@@ -403,7 +403,7 @@ async fn a_test_tells_whether_the_receiver_takes_events() {
 }
 
 #[tokio::test]
-async fn values_of_headers_are_never_shown_and_outlast_an_update_without_them() {
+async fn header_values_are_hidden_and_survive_updates_that_omit_them() {
     let node = Node::new().await;
     let mut caller = node.caller("acme").await;
     let header =

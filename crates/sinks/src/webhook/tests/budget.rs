@@ -46,7 +46,7 @@ async fn request_over_the_budget_waits_and_delays_no_other_account() {
 }
 
 #[tokio::test]
-async fn wait_for_a_connection_has_an_end_that_blames_no_event() {
+async fn connection_wait_times_out_without_blaming_an_event() {
     let budget = one_connection_each().with_wait_max(Duration::from_millis(1));
     let _hanging = hanging(&budget).await;
     let receiver = Receiver::answering(200).await;
@@ -57,7 +57,7 @@ async fn wait_for_a_connection_has_an_end_that_blames_no_event() {
 }
 
 #[tokio::test]
-async fn an_idle_connection_gives_its_place_to_another_account() {
+async fn idle_connection_is_evicted_for_another_account() {
     let limits = ConnectionLimits { connections_max: 1, account_connections_max: 1 };
     let (budget, receiver) =
         (EgressBudget::new(limits, Environment::system()), Receiver::answering(200).await);

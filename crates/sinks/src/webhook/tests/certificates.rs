@@ -80,7 +80,7 @@ async fn attempt(config: WebhookSink) -> Outcome {
 }
 
 #[tokio::test]
-async fn receiver_is_always_verified_against_the_authorities_of_the_sink() {
+async fn receiver_is_always_verified_against_the_custom_cas() {
     let (own, other) = (Authority::new("own"), Authority::new("other"));
     for (certificate, trusted, problem) in [
         (own.issue("localhost", 2099), &own, None),
@@ -108,7 +108,7 @@ async fn receiver_is_always_verified_against_the_authorities_of_the_sink() {
 }
 
 #[tokio::test]
-async fn client_certificate_is_shown_and_its_refusal_is_an_outage_with_a_reason() {
+async fn client_certificate_is_presented_and_rejection_is_an_outage() {
     let (authority, other) = (Authority::new("own"), Authority::new("other"));
     let server = authority.issue("localhost", 2099);
     for version in [&TLS12, &TLS13] {

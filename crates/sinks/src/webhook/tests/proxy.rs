@@ -51,7 +51,7 @@ async fn proxy_that_resolves_names_gets_them_and_no_forbidden_address() {
 }
 
 #[tokio::test]
-async fn refusal_of_the_proxy_is_an_outage_and_no_answer_of_the_receiver() {
+async fn proxy_rejection_is_an_outage_without_a_receiver_status() {
     let receiver = Receiver::answering(200).await;
     for (status, problem) in [
         ("HTTP/1.1 403 No", "the operator's proxy denied access to the destination (403 Forbidden)"),
