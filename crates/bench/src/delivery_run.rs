@@ -36,12 +36,12 @@ impl DeliveryRun {
         Ok(Self { pool, ledger, signals, account, receiver })
     }
 
-    /// True while the receiver refuses every request.
+    /// Whether the receiver is rejecting every request.
     pub(crate) fn refuse(&self, refuses: bool) {
         self.account.refuses.store(refuses, Ordering::Release);
     }
 
-    /// Requests that were refused for their keys.
+    /// The number of requests that were rejected because of their keys.
     pub(crate) fn failed_requests(&self) -> u64 {
         self.account.failed_requests.load(Ordering::Acquire)
     }

@@ -27,7 +27,7 @@ impl Fixture {
         Self { client, created: Vec::new() }
     }
 
-    /// Measures, or as much of it as comes before an interruption, and removes what that has made.
+    /// Runs the measurement until it ends or is interrupted, then deletes the resources that it created.
     pub(crate) async fn around<T>(
         options: &Options,
         measure: impl AsyncFnOnce(&mut Self) -> Result<T, Error>,
@@ -42,7 +42,7 @@ impl Fixture {
         measured
     }
 
-    /// Makes an account, and gives a client with an admin's key. The account's objects are removed with the account.
+    /// Creates an account and returns a client with an admin key. Deleting the account also deletes its resources.
     pub(crate) async fn account(&mut self, name: String) -> Result<Client, Error> {
         let (attempted, client) = ("create account", &self.client);
         let failed = |status| Error::request(attempted, &status);
@@ -89,7 +89,7 @@ impl Fixture {
         self.keep("create event type", Created::EventType(name.to_owned()), response.map(drop))
     }
 
-    /// A webhook sink for `url` and a subscription of the event type to it; gives the subscription's id.
+    /// Creates a webhook sink for `url` and subscribes it to the event type. Returns the subscription's ID.
     pub(crate) async fn subscription(
         &mut self,
         event_type: &str,

@@ -1,4 +1,4 @@
-//! The account of every event of a delivery run: sent when, refused or not, arrived how often.
+//! Tracks each event of a delivery run: when it was sent, whether it was rejected, and how often it arrived.
 //!
 //! Fixed in size at the start; producers and the receiver write it without locks.
 
@@ -68,7 +68,7 @@ impl DeliveryLedger {
         }
     }
 
-    /// Refused, or with an unknown outcome: it may arrive, but need not.
+    /// The publish was rejected or its outcome is unknown, so the event may or may not arrive.
     pub(crate) fn refused(&self, event: u64) {
         if let Some(refused) = at_number(&self.refused, event) {
             refused.store(true, Ordering::Release);

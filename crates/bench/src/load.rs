@@ -33,7 +33,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Requests that the run makes at most.
+    /// The maximum number of requests in the run.
     pub(crate) fn requests(&self) -> u64 {
         let by_count = self.events_max / u64::from(self.batch);
         match self.rate {

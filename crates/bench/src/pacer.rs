@@ -39,7 +39,7 @@ impl Timetable {
     }
 }
 
-/// Runs on `tasks` until every request is due or nobody listens.
+/// Runs on `tasks` until every request is due or the receiver is dropped.
 pub(crate) fn start(timetable: Timetable, tasks: &TaskTracker) -> watch::Receiver<u64> {
     let (announce, due) = watch::channel(0);
     tasks.spawn_blocking(move || {

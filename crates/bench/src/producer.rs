@@ -28,10 +28,10 @@ use crate::{
 };
 use fanfare_client::Client;
 
-/// Most requests without an answer in the open loop, unless the node's window is smaller.
+/// The maximum number of in-flight requests in the open loop, unless the node's window is smaller.
 pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 4096;
 const METHOD: &str = "/fanfare.v1.PublisherService/PublishStream";
-/// Longest wait of a refused producer before its next request.
+/// The maximum delay before the next request after a rejection.
 const REFUSED_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// State shared by all producers of a run.
@@ -44,7 +44,7 @@ pub(crate) struct ProducerPlan {
     pub(crate) requests: u64,
     /// Requests one producer may have unanswered.
     pub(crate) in_flight: usize,
-    /// Answers before it warm up.
+    /// Responses before this time are part of the warm-up.
     pub(crate) measure_from: Instant,
     /// Nothing is sent after it.
     pub(crate) end: Instant,
@@ -70,7 +70,7 @@ pub(crate) enum Schedule {
 enum NextRequest {
     /// Its time.
     NotDue,
-    /// An answer.
+    /// A response.
     NoRoom,
     /// There is none: the run is over.
     Nothing,
@@ -87,7 +87,7 @@ pub(crate) struct Tally {
     pub(crate) duplicates: u64,
     /// Events that were due and not sent before the end.
     pub(crate) unsent: u64,
-    /// Events refused or lost, by reason.
+    /// The number of rejected or lost events, by reason.
     pub(crate) errors: BTreeMap<String, u64>,
 }
 
@@ -175,7 +175,7 @@ impl Producer {
         })
     }
 
-    /// Sends until the end of the run and waits for every answer.
+    /// Sends requests until the run ends, then waits for all responses.
     pub(crate) async fn run(mut self, plan: Arc<ProducerPlan>, mut schedule: Schedule) -> Tally {
         loop {
             let next = self.fill(&plan, &mut schedule);
@@ -215,7 +215,7 @@ impl Producer {
         self.tally
     }
 
-    /// Goes on with another node, if one answers before the end of the run.
+    /// Fails over to another node, if one responds before the run ends.
     async fn reopen(&mut self, plan: &ProducerPlan) -> Result<(), Status> {
         loop {
             self.client = self.client.elsewhere();
@@ -230,7 +230,7 @@ impl Producer {
         }
     }
 
-    /// Sends what may be sent; gives what the next request waits for.
+    /// Sends the requests that are ready, and returns what the next request is waiting for.
     fn fill(&mut self, plan: &ProducerPlan, schedule: &mut Schedule) -> NextRequest {
         loop {
             let now = Instant::now();
@@ -285,7 +285,8 @@ impl Producer {
         if let Some(ledger) = &plan.ledger {
             (first..first + u64::from(plan.batch)).for_each(|event| ledger.sent(event, since));
         }
-        // Never full: it holds as many as may be in flight. Closed, the responses end and tell why.
+        // The channel is never full, because its capacity is the in-flight limit. If it is closed, the response stream
+        // ends with the reason.
         drop(self.stream.requests.try_send(batch));
         self.in_flight.push_back(Sent { request, since });
     }

@@ -1,4 +1,4 @@
-//! The receiver of a delivery run: an HTTP server on loopback that answers at once and keeps the account.
+//! The receiver of a delivery run: a loopback HTTP server that responds immediately and records arrivals.
 
 use std::{
     borrow::Cow,
@@ -36,11 +36,11 @@ pub(crate) trait BodyHandler: Send + Sync + 'static {
 pub(crate) struct ReceiverState {
     pub(crate) pool: Arc<EventPool>,
     pub(crate) ledger: Arc<DeliveryLedger>,
-    /// While it is set every request is refused.
+    /// While this is set, every request is rejected.
     pub(crate) refuses: AtomicBool,
-    /// The events of the first keys are refused for ever.
+    /// Events with the first keys are always rejected.
     pub(crate) failing_keys: usize,
-    /// Requests that were refused for their keys.
+    /// The number of requests that were rejected because of their keys.
     pub(crate) failed_requests: AtomicU64,
     /// Set when the run begins: events sent before it warm up.
     pub(crate) measure_from: watch::Receiver<Option<Instant>>,
@@ -98,7 +98,7 @@ async fn accept(
             accepted = listener.accept() => accepted,
         };
         let Ok((stream, _)) = accepted else { continue };
-        // Without it answers wait for the sender's delayed acknowledgements.
+        // Otherwise, responses would wait for the sender's delayed ACKs.
         if stream.set_nodelay(true).is_err() {
             continue;
         }

@@ -154,7 +154,7 @@ async fn measure(arguments: BenchTenantsArguments, fixture: &mut Fixture) -> Res
     Ok(figures.with("seconds", &rounded(seconds)))
 }
 
-/// Gives the id of one subscription of each type.
+/// Returns the ID of one subscription for each type.
 async fn subscribe(
     tenant: Client,
     url: &str,

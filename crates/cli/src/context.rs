@@ -20,7 +20,7 @@ pub const DEFAULT_ADDR: &str = "http://127.0.0.1:7070";
 pub(crate) struct SavedConnection {
     pub(crate) addr: String,
     pub(crate) key: Option<String>,
-    /// PEM file of the certificate authorities to trust; none for the system's.
+    /// A PEM file with the CA certificates to trust. Defaults to the system roots.
     pub(crate) ca: Option<PathBuf>,
     /// The folder of the context file, for what else belongs to this user; none without a home.
     pub(crate) directory: Option<PathBuf>,

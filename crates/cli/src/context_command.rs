@@ -210,7 +210,7 @@ fn read_key(file: &Path) -> Result<String, Failure> {
     Ok(text.trim().to_owned())
 }
 
-/// The beginning of a key, which names it and gives nothing away.
+/// Returns the key's prefix, which identifies it without revealing the secret.
 fn masked(key: &str) -> String {
     let shown: String = key.chars().take(19).collect();
     if shown.len() < key.len() { format!("{shown}…") } else { "…".to_owned() }

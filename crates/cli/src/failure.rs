@@ -183,7 +183,7 @@ impl Failure {
         format!("{}{reason}{details}", self.message)
     }
 
-    /// Prints it to stderr and gives the exit code.
+    /// Prints the failure to stderr and returns the exit code.
     pub(crate) fn report(&self, format: Format) -> ExitCode {
         if self.silent {
             return ExitCode::SUCCESS;

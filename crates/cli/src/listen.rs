@@ -213,7 +213,7 @@ fn clock() -> String {
     Timestamp::now().strftime("%H:%M:%S").to_string()
 }
 
-/// The context's secret; made on first use.
+/// Returns the context's secret, generating it on first use.
 fn stable_secret(directory: Option<&Path>) -> Result<Secret, Failure> {
     let Some(directory) = directory else {
         say("HOME is not set, so the signing secret cannot be saved for later runs");

@@ -61,7 +61,7 @@ pub(crate) struct Session {
 /// Times that a request is sent which is carried out once.
 const TRIES_MAX: u32 = 3;
 
-/// True if the connection ended before the answer.
+/// Returns true if the connection closed before the response arrived.
 fn is_lost(status: &Status) -> bool {
     status.source().is_some() && matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled)
 }

@@ -1,4 +1,4 @@
-//! `fanfare trigger`: one event whose data is made of its schema, to try a receiver out.
+//! `fanfare trigger`: publishes a sample event generated from its schema, for testing a receiver.
 
 use fanfare_proto::v1;
 use regex_syntax::hir::{Class, Hir, HirKind};
@@ -12,7 +12,7 @@ use crate::{
     terminal::say,
 };
 
-/// Depth from which on only required properties are made, so that a recursive schema ends.
+/// The depth from which only required properties are generated, so that recursive schemas terminate.
 const OPTIONAL_DEPTH: usize = 3;
 const DEPTH_MAX: usize = 32;
 /// Parts of a schema that are visited, and bytes of one text.

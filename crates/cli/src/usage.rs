@@ -7,7 +7,7 @@ use crate::{
     terminal::Format,
 };
 
-/// Prints what `error` says and gives its exit code. A command line that asks for JSON gets its faults as JSON, too.
+/// Prints `error` and returns its exit code. If the command line asks for JSON output, the error is printed as JSON.
 #[must_use]
 pub fn answer(error: &clap::Error, line: &[impl AsRef<OsStr>]) -> ExitCode {
     if error.use_stderr() && wants_json(line) {

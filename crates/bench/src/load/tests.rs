@@ -28,7 +28,7 @@ fn a_run_is_bounded_by_its_time_and_by_its_count() {
     }
 }
 
-/// Runs two producers against the fake; gives what it committed, and the outcome.
+/// Runs two producers against the fake node. Returns what it committed and the run's outcome.
 async fn run(fake: &FakePublisher, load: Load, ledger: Option<Arc<DeliveryLedger>>) -> LoadResult {
     fake.state().window.events = 1000;
     let client = fake.serve().await;

@@ -31,7 +31,7 @@ pub(crate) struct Contexts {
 pub(crate) struct Context {
     pub(crate) addr: String,
     pub(crate) key: Option<String>,
-    /// PEM file of the certificate authorities to trust; none for the system's.
+    /// A PEM file with the CA certificates to trust. Defaults to the system roots.
     pub(crate) ca: Option<PathBuf>,
 }
 
@@ -90,10 +90,10 @@ pub fn save(path: &Path, name: &str, addr: &str, key: &str) -> io::Result<String
     saved.map_err(io::Error::other)
 }
 
-/// Changes the file. Nothing is written if `change` refuses.
+/// Updates the file. Nothing is written if `change` fails.
 ///
 /// # Errors
-/// If the file cannot be read or written, or `change` refuses.
+/// Fails if the file cannot be read or written, or if `change` fails.
 pub(crate) fn change<T>(
     path: &Path,
     change: impl FnOnce(&mut Contexts) -> Result<T, ContextError>,
@@ -149,7 +149,7 @@ fn make_folder(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Replaces a file atomically, readable by its owner alone; makes the folder if needed.
+/// Atomically replaces a file, making it readable only by its owner. Creates the directory if needed.
 pub(crate) fn write_private(path: &Path, contents: &[u8]) -> io::Result<()> {
     make_folder(path)?;
     let staged = path.with_extension(format!("{}.new", std::process::id()));

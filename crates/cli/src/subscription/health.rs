@@ -22,7 +22,7 @@ pub(crate) struct SubscriptionHealth {
     pub(crate) subscription: v1::Subscription,
     /// The reason why they are not known, if they are not.
     pub(crate) stats: Result<v1::SubscriptionStats, Status>,
-    /// Time of the answer.
+    /// The time of the response.
     pub(crate) now: Timestamp,
 }
 
