@@ -123,7 +123,7 @@ class Cluster(Node):
         self.start(self.place(1))
         for number in 2, 3:
             self.start_other(number)
-        eventually(lambda: "made the first account" in (self.folder / "log").read_text())
+        eventually(lambda: "created the first account" in (self.folder / "log").read_text())
         self.key = (self.folder / "1" / "first-key").read_text().strip()
         self.account = self.fanfare("account", "list")["id"]
         self.fanfare("cluster", "drain", "1")

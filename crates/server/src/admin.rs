@@ -1,4 +1,4 @@
-//! The admin port: probes and metrics over plain HTTP, for whoever runs the process. It asks for no key and changes nothing.
+//! The admin port, which serves probes and metrics over plain HTTP. It is read-only and requires no API key.
 
 mod probes;
 
@@ -29,15 +29,16 @@ use self::probes::{Probe, Report};
 pub(crate) use self::{metrics::MetricSources, probes::Vitals};
 use crate::http_server::HttpServer;
 
-/// Further connections wait until one of these ends.
+/// Further connections wait until one closes.
 const CONNECTIONS_MAX: usize = 64;
-/// A connection carries one request, and is closed after this time whatever its client does.
+/// Each connection serves one request and is closed after this time at the latest.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-const PATHS: &str = "there are /metrics, and /livez, /readyz and /startupz, each with ?verbose\n";
+const PATHS: &str =
+    "not found; use /metrics, /livez, /readyz or /startupz (add ?verbose to a probe for details)\n";
 
-/// The open port; it closes when this is dropped.
+/// The admin listener. Dropping it closes the port.
 pub(crate) struct AdminPort {
-    /// Address that the port has; none if it is switched off.
+    /// The bound address, or `None` if the port is disabled.
     pub(crate) address: Option<SocketAddr>,
     node: Arc<ObservedNode>,
     _stop: DropGuard,
@@ -51,11 +52,11 @@ struct ObservedNode {
 }
 
 impl AdminPort {
-    /// Listens at `address`, if there is one; port 0 takes any free one. The node counts as starting until
-    /// [`Self::observe`].
+    /// Listens on `address`, if one is given. The probes report that the node is starting until [`Self::observe`] is
+    /// called.
     ///
     /// # Errors
-    /// If the port is taken. The text names the setting.
+    /// If the address cannot be bound.
     pub(crate) async fn open(address: Option<SocketAddr>) -> anyhow::Result<Self> {
         let (node, stop) = (Arc::<ObservedNode>::default(), CancellationToken::new());
         let listener = match address {
@@ -75,18 +76,18 @@ impl AdminPort {
         Ok(Self { address, node, _stop: stop.drop_guard() })
     }
 
-    /// Answers probes for the node that has started.
+    /// Starts reporting the node's state in probes.
     ///
     /// # Panics
-    /// If the port answers for a node already.
+    /// If it is called twice.
     pub(crate) fn observe(&self, node: Vitals) {
         assert!(self.node.vitals.set(node).is_ok(), "a process starts one node");
     }
 
-    /// Answers scrapes for the node that has started.
+    /// Starts reporting the node's metrics.
     ///
     /// # Panics
-    /// As [`Self::observe`].
+    /// If it is called twice.
     pub(crate) fn measure(&self, node: MetricSources) {
         assert!(self.node.metrics.set(node).is_ok(), "a process starts one node");
     }
@@ -95,8 +96,8 @@ impl AdminPort {
 async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
     TcpListener::bind(address).await.map_err(|error| match error.kind() {
         io::ErrorKind::AddrInUse => anyhow::anyhow!(
-            "listen.admin = {address}: the port is in use by another process; choose another, or \"\" for none \
-             (FANFARE_LISTEN__ADMIN)"
+            "listen.admin = {address}: the port is in use by another process. Set listen.admin \
+                 (FANFARE_LISTEN__ADMIN) to another address, or to \"\" to disable the admin port"
         ),
         _ => anyhow::anyhow!("listen.admin = {address}: {error}"),
     })

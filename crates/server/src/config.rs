@@ -1,7 +1,7 @@
-//! Configuration: one tree, filled from defaults, then a TOML file, then `FANFARE_` variables, then flags.
+//! The node's settings and their defaults.
 //!
-//! Owns names, defaults and checks. Every key stands with its default, unit and effect in
-//! `deploy/config.example.toml`; a test holds the two equal.
+//! In increasing order of precedence, values come from the defaults, a TOML file, `FANFARE_` environment variables and
+//! flags. `deploy/config.example.toml` documents every key, and a test checks that it matches the defaults.
 
 mod activity;
 mod cluster;
@@ -34,7 +34,7 @@ pub(crate) use optional_address::OptionalAddress;
 use proxy::ProxyConfig;
 pub(crate) use units::{ByteSize, Span};
 
-/// Everything an operator can set.
+/// All settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Config {
@@ -53,9 +53,9 @@ pub(crate) struct Config {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct NodeConfig {
-    /// Log, votes, checkpoints, catalog. One process at a time.
+    /// The directory for logs, votes, checkpoints and the catalog. Only one process can use it at a time.
     pub(crate) data_dir: PathBuf,
-    /// File of the keys with which accounts, sinks and subscriptions are encrypted on disk; none if empty.
+    /// The file with the keys that encrypt accounts, sinks and subscriptions at rest. Empty if there is none.
     pub(crate) encryption_keys_file: PathBuf,
 }
 
@@ -68,25 +68,25 @@ impl Default for NodeConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ListenConfig {
-    /// The public API: gRPC, and Twilio's REST API.
+    /// The address of the public API, which serves gRPC and HTTP.
     pub(crate) grpc: SocketAddr,
-    /// Messages of the other nodes of the cluster; not opened by a node that is alone.
+    /// The address for traffic between nodes. A single-node deployment does not listen on it.
     pub(crate) peers: SocketAddr,
-    /// Probes and metrics over plain HTTP, without secrets.
+    /// The address for probes and metrics, which use plain HTTP and expose no secrets.
     pub(crate) admin: OptionalAddress,
-    /// Allow `grpc` on an address other than loopback without TLS. Keys then cross the network in clear.
+    /// Allows `grpc` to use a non-loopback address without TLS. API keys then cross the network unencrypted.
     pub(crate) allow_plaintext: bool,
-    /// Address by which clients know the node, for links in answers of the REST API. Empty: the one that each request names.
+    /// The base URL for links in REST responses. If empty, it is derived from each request.
     pub(crate) public_url: String,
-    /// Connections at once; further ones are closed when they are accepted.
+    /// The maximum number of open connections. Further connections are closed immediately.
     pub(crate) connections_max: usize,
-    /// Calls at once; a stream is one while it is open.
+    /// The maximum number of concurrent requests. An open stream counts as one request.
     pub(crate) requests_max: usize,
-    /// Memory for what clients send before it is read, divided among the connections.
+    /// The memory for data that has been received but not yet read, divided among the connections.
     pub(crate) window_bytes_max: ByteSize,
-    /// Memory for requests that are being received and not complete.
+    /// The memory for partially received requests.
     pub(crate) arriving_bytes_max: ByteSize,
-    /// A connection without a call with a key for so long is closed.
+    /// A connection is closed after this long without an authenticated request.
     pub(crate) idle_timeout: Span,
     pub(crate) tls: ListenTlsConfig,
 }
@@ -109,13 +109,13 @@ impl Default for ListenConfig {
     }
 }
 
-/// Empty paths: the port has no TLS.
+/// TLS settings for the public port. TLS is disabled if the paths are empty.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ListenTlsConfig {
-    /// PEM file: the node's certificate, then those between it and its authority.
+    /// The PEM file with the node's certificate, followed by any intermediate certificates.
     pub(crate) certificate: PathBuf,
-    /// PEM file of the certificate's private key.
+    /// The PEM file with the private key.
     pub(crate) private_key: PathBuf,
 }
 
@@ -130,29 +130,29 @@ impl ListenTlsConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct StorageConfig {
-    /// Age at which events may leave the log.
+    /// How long events stay in the log.
     pub(crate) retention: Span,
-    /// Size at which the oldest events of a partition leave the log before their time.
+    /// The partition size at which the oldest events are deleted early.
     pub(crate) retention_bytes: ByteSize,
-    /// Age at which dead letters leave the log.
+    /// How long dead letters are kept.
     pub(crate) dead_letter_retention: Span,
-    /// Size of all dead letters; beyond it events that are given up are held until they expire.
+    /// The maximum total size of dead letters. Beyond it, failed events stay queued until they expire.
     pub(crate) dead_letter_retention_bytes: ByteSize,
-    /// Size of a segment file.
+    /// The size of a segment file.
     pub(crate) segment_bytes: ByteSize,
-    /// Written spare segment files kept ready.
+    /// The number of preallocated spare segment files.
     pub(crate) pool_segments_max: usize,
-    /// Memory for the newest entries of all partitions.
+    /// The memory for caching the newest entries of all partitions.
     pub(crate) cache_bytes: ByteSize,
-    /// Bytes handed to the disk and not yet written.
+    /// The maximum number of bytes queued for writing to disk.
     pub(crate) queue_bytes_max: ByteSize,
-    /// Memory for the secondary index of segments that are still written, all partitions together.
+    /// The memory for the secondary indexes of all active segments.
     pub(crate) index_draft_bytes: ByteSize,
-    /// Upper bound of written log pages that stay in the system's page cache.
+    /// The maximum amount of written log data that stays in the operating system's page cache.
     pub(crate) page_cache_bytes: ByteSize,
-    /// Memory for parts of the log that lagging readers read again, all partitions together.
+    /// The memory for caching log data for lagging readers, across all partitions.
     pub(crate) read_cache_bytes: ByteSize,
-    /// Interval between checkpoints of a partition's state.
+    /// The interval between checkpoints of a partition's state.
     pub(crate) checkpoint_interval: Span,
 }
 
@@ -178,23 +178,23 @@ impl Default for StorageConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct PublishConfig {
-    /// Partitions of the stream `events`. May grow, never shrink.
+    /// The number of event partitions. It can be increased but not decreased.
     pub(crate) partitions: u16,
-    /// Time for which a repeated (source, id) is recognized.
+    /// How long events are deduplicated by source and ID.
     pub(crate) dedup_window: Span,
-    /// Memory for that, all partitions together; under load it shortens the window.
+    /// The memory for deduplication, across all partitions. When it runs out, the window gets shorter.
     pub(crate) dedup_bytes: ByteSize,
-    /// Largest log entry, unless one event alone is larger.
+    /// The maximum size of a log entry. A single larger event gets an entry of its own.
     pub(crate) entry_bytes_max: ByteSize,
-    /// Bytes waiting for the logs of all partitions; each partition has an equal share.
+    /// The maximum number of bytes waiting to be appended, divided equally among the partitions.
     pub(crate) queue_bytes_max: ByteSize,
-    /// Bytes of events being published on the whole node.
+    /// The maximum size of all in-flight published events on the node.
     pub(crate) inflight_bytes_max: ByteSize,
-    /// Unanswered events a publishing stream may have.
+    /// The maximum number of unacknowledged events on a publish stream.
     pub(crate) stream_window_events: u32,
-    /// Unanswered bytes a publishing stream may have.
+    /// The maximum number of unacknowledged bytes on a publish stream.
     pub(crate) stream_window_bytes: ByteSize,
-    /// Memory for compiled schemas, about.
+    /// The approximate memory for compiled schemas.
     pub(crate) schema_cache_bytes: ByteSize,
 }
 
@@ -217,33 +217,35 @@ impl Default for PublishConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct DeliveryConfig {
-    /// Unsettled events per subscription and partition; also the bound of duplicates after a crash.
+    /// The maximum number of unsettled events per subscription and partition. This also bounds duplicates after a
+    /// crash.
     pub(crate) window_events: usize,
-    /// Their bytes.
+    /// The maximum size of the unsettled events per subscription and partition.
     pub(crate) window_bytes: ByteSize,
-    /// Progress is replicated at half a window or after this.
+    /// Progress is replicated after half a window or after this interval, whichever comes first.
     pub(crate) advance_interval: Span,
-    /// Requests at once per sink.
+    /// The maximum number of concurrent requests per sink.
     pub(crate) sink_concurrency: usize,
-    /// Failing keys that a subscription holds back in a partition by their position alone.
+    /// The maximum number of failing keys per subscription and partition that are parked, with only their position kept
+    /// in memory.
     pub(crate) parked_keys_max: usize,
-    /// First wait before a failed event is tried again.
+    /// The delay before the first retry of a failed event.
     pub(crate) retry_initial: Span,
-    /// Longest wait between two tries.
+    /// The maximum delay between retries.
     pub(crate) retry_max: Span,
-    /// Factor from one wait to the next.
+    /// The factor by which the retry delay grows.
     pub(crate) retry_factor: f64,
-    /// Tries of an event that fails while others pass, before it becomes a dead letter. 0: until retention.
+    /// The number of attempts before an event is dead-lettered while others succeed. If 0, retention is the only limit.
     pub(crate) attempts_max: u32,
-    /// First wait before a sink that is down is probed.
+    /// The delay before the first probe of an unavailable sink.
     pub(crate) probe_initial: Span,
-    /// Longest wait between two probes.
+    /// The maximum delay between probes.
     pub(crate) probe_max: Span,
-    /// Time that running requests get when the node stops.
+    /// How long shutdown waits for in-flight sink requests.
     pub(crate) drain_timeout: Span,
-    /// Private networks that sinks may be in.
+    /// The private networks that sinks may connect to.
     pub(crate) allow_cidrs: Vec<ipnet::IpNet>,
-    /// Allow webhooks without TLS.
+    /// Allows webhooks without TLS.
     pub(crate) allow_http: bool,
 }
 
@@ -271,15 +273,15 @@ impl Default for DeliveryConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct SinksConfig {
-    /// Open connections of all sinks.
+    /// The maximum number of open connections across all sinks.
     pub(crate) connections_max: usize,
-    /// Open connections of one account's sinks.
+    /// The maximum number of open sink connections per account.
     pub(crate) account_connections_max: usize,
-    /// Memory for events on their way to all sinks, and for their requests.
+    /// The memory for in-flight events and their requests, across all sinks.
     pub(crate) memory_bytes: ByteSize,
-    /// Memory for those of one account.
+    /// The part of `memory_bytes` that one account can use.
     pub(crate) account_memory_bytes: ByteSize,
-    /// Show owners of sinks what receivers in private networks answer to failed requests.
+    /// Shows sink owners the error responses of endpoints in private networks.
     pub(crate) show_private_answers: bool,
     pub(crate) proxy: ProxyConfig,
     pub(crate) kinesis: KinesisSinksConfig,
@@ -302,27 +304,27 @@ impl Default for SinksConfig {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct KinesisSinksConfig {
-    /// Allow sinks without a role: they write with this node's own credentials.
+    /// Allows sinks without a role, which use the node's own AWS credentials.
     pub(crate) allow_node_credentials: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct LimitsConfig {
-    /// Largest event.
+    /// The maximum size of an event.
     pub(crate) event_bytes_max: ByteSize,
-    /// Largest request.
+    /// The maximum size of a request.
     pub(crate) request_bytes_max: ByteSize,
-    /// Largest JSON Schema document.
+    /// The maximum size of a JSON Schema document.
     pub(crate) schema_bytes_max: ByteSize,
     pub(crate) changes: ChangesConfig,
-    /// Open reads of events on the node.
+    /// The maximum number of open event reads on the node.
     pub(crate) reads_max: usize,
-    /// Open reads of events of one account.
+    /// The maximum number of open event reads per account.
     pub(crate) account_reads_max: usize,
-    /// Part of `storage.retention_bytes` that one account's events may take while others need the rest.
+    /// The percentage of `storage.retention_bytes` that one account can use when other accounts need the rest.
     pub(crate) retained_percent: u8,
-    /// Upper bound of one account's dead letters; at most the bound of all accounts.
+    /// The maximum size of one account's dead letters. It must not exceed `storage.dead_letter_retention_bytes`.
     pub(crate) dead_letter_bytes_max: ByteSize,
 }
 
@@ -344,11 +346,11 @@ impl Default for LimitsConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ChangesConfig {
-    /// Control changes that one account may make per second.
+    /// The sustained rate of control changes per account.
     pub(crate) per_second: u32,
-    /// Control changes of one account after a pause, at any pace.
+    /// The number of control changes that an account can make in a burst.
     pub(crate) burst: u32,
-    /// Control changes of one account that are not answered yet.
+    /// The maximum number of in-progress control changes per account.
     pub(crate) running_max: usize,
 }
 
@@ -361,9 +363,9 @@ impl Default for ChangesConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct TelemetryConfig {
-    /// Filter of log lines, such as `info` or `info,fanfare_delivery=debug`.
+    /// The log filter, such as `info` or `info,fanfare_delivery=debug`.
     pub(crate) log: String,
-    /// `text`, `json`, or `auto`: text on a terminal, JSON otherwise.
+    /// `text`, `json` or `auto`, which selects text on a terminal and JSON otherwise.
     pub(crate) log_format: LogFormat,
 }
 
@@ -382,8 +384,7 @@ impl Default for TelemetryConfig {
 }
 
 impl NodeConfig {
-    /// # Errors
-    /// If the file cannot be read, file or variable hold something else than keys, or both are given.
+    /// Loads the encryption keys from the file or the environment. Fails if they are invalid or both sources are set.
     pub(crate) fn encryption_keys(&self) -> Result<EncryptionKeys, ConfigError> {
         encryption::keys(&self.encryption_keys_file)
     }
@@ -423,8 +424,7 @@ impl Config {
         })
     }
 
-    /// # Errors
-    /// If the encryption keys cannot be read.
+    /// Returns the catalog options. Fails if the encryption keys cannot be read.
     pub(crate) fn catalog_options(&self, founders: Vec<Member>) -> Result<CatalogOptions, ConfigError> {
         Ok(CatalogOptions {
             founders,
@@ -502,8 +502,7 @@ impl Config {
         }
     }
 
-    /// # Errors
-    /// If the proxy of sinks is configured wrongly, or its credentials cannot be read.
+    /// Returns the egress policy. Fails if the proxy settings are invalid or its credentials cannot be read.
     pub(crate) fn egress_policy(&self) -> Result<EgressPolicy, ConfigError> {
         Ok(EgressPolicy {
             allow_cidrs: self.delivery.allow_cidrs.clone(),

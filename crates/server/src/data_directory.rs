@@ -1,7 +1,7 @@
-//! The data directory before it is opened: whose it is, and whether it fits the configuration.
+//! Checks the data directory's contents and owner before it is opened.
 //!
-//! A node never founds itself by serving. A volume that is not mounted or a path with a typo looks like an empty
-//! directory, and a new broker in its place would answer every client that its key is not valid.
+//! A single node never initializes its directory when it starts serving. An unmounted volume or a mistyped path looks
+//! like an empty directory, and a new node started there would reject every client's API key.
 
 pub(crate) mod first_key;
 pub(crate) mod operator_key;
@@ -21,9 +21,9 @@ use rustix::process::geteuid;
 
 use crate::config::Config;
 
-/// Written last when a directory is made, so that a directory with it is whole.
+/// This file is written last during initialization, so a directory that contains it is complete.
 const IDENTITY: &str = "identity";
-/// Names that a founding that did not come to its end may have left, and those that file systems and images bring.
+/// Names that an interrupted initialization, a file system or a container image can leave in the directory.
 const UNFINISHED: [&str; 11] = [
     "LOCK",
     "journal",
@@ -37,31 +37,30 @@ const UNFINISHED: [&str; 11] = [
     "lost+found",
     ".keep",
 ];
-/// Endings of files that are written to take another's place.
+/// The suffixes of temporary files that are renamed over other files.
 const TEMPORARY: [&str; 2] = [".new", ".tmp"];
 
-/// Contents of a path that is to be a data directory.
+/// What a prospective data directory contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Contents {
-    /// Nothing, or the remains of a founding that was interrupted.
+    /// Nothing, or only the remains of an interrupted initialization.
     Empty,
-    /// A data directory.
+    /// An initialized node.
     Node,
-    /// A file that is not ours, and no identity.
+    /// An unrelated file, and no identity file.
     Foreign { name: String },
 }
 
-/// # Errors
-/// If the directory cannot be listed.
+/// Classifies the directory's contents. A missing directory counts as empty.
 pub(crate) fn contents(directory: &Path) -> anyhow::Result<Contents> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Contents::Empty),
-        Err(error) => return Err(error).with_context(|| format!("list {}", directory.display())),
+        Err(error) => return Err(error).with_context(|| format!("cannot list {}", directory.display())),
     };
     let mut foreign = None;
     for entry in entries {
-        let name = entry.with_context(|| format!("list {}", directory.display()))?.file_name();
+        let name = entry.with_context(|| format!("cannot list {}", directory.display()))?.file_name();
         let name = name.to_string_lossy();
         if name == IDENTITY {
             return Ok(Contents::Node);
@@ -74,60 +73,57 @@ pub(crate) fn contents(directory: &Path) -> anyhow::Result<Contents> {
     Ok(foreign.map_or(Contents::Empty, |name| Contents::Foreign { name }))
 }
 
-/// # Errors
-/// If no node was founded in the directory of the configuration, or its number of partitions would shrink.
-pub(crate) fn check_founded(config: &Config) -> anyhow::Result<()> {
+/// Checks that the directory is initialized and that the configuration does not reduce its partition count.
+pub(crate) fn check_initialized(config: &Config) -> anyhow::Result<()> {
     let directory = &config.node.data_dir;
     match contents(directory)? {
         Contents::Node => Ok(check_partitions(config.publish.partitions, partitions_on_disk(directory)?)?),
         Contents::Empty => anyhow::bail!(
-            "node.data_dir = {directory}: there is no node; mount its volume or correct the path, or found a new node \
-             with `fanfare init --data-dir {directory}`",
+            "node.data_dir = {directory}: the directory is not initialized. Check the path and that its \
+                 volume is mounted, or create a new node with `fanfare init --data-dir {directory}`",
             directory = directory.display()
         ),
         Contents::Foreign { name } => Err(foreign(directory, &name)),
     }
 }
 
-/// For commands that write into the directory of a node, which must be able to read that.
-///
-/// # Errors
-/// If it is no data directory, or belongs to another user than this process. The text says whom to run as.
+/// Checks that this is a data directory and that the current user owns it. Commands that write to the directory call
+/// this first, so that the node can read their files.
 pub(crate) fn check_owner(directory: &Path) -> anyhow::Result<()> {
     let identity = directory.join(IDENTITY);
     ensure!(
         identity.exists(),
-        "{} is not a data directory: found a node there with `fanfare init`, or name another with --data-dir",
+        "{} is not a data directory. Initialize it with `fanfare init`, or choose another with --data-dir",
         directory.display()
     );
-    let metadata = fs::metadata(&identity).with_context(|| format!("look at {}", identity.display()))?;
+    let metadata =
+        fs::metadata(&identity).with_context(|| format!("cannot access {}", identity.display()))?;
     check_user(directory, metadata.uid(), geteuid().as_raw())
 }
 
-/// Refuses another user than the owner: the node could not open files of that user.
+/// Rejects any user other than the owner, because the node could not open that user's files.
 fn check_user(directory: &Path, owner: u32, user: u32) -> anyhow::Result<()> {
     ensure!(
         owner == user,
-        "{} belongs to the user with id {owner}, and this is the user with id {user}, whose files the node could not \
-         read: run this command as the user with id {owner}, such as with sudo -u '#{owner}'",
+        "{} belongs to user {owner}, but this command is running as user {user}, so the node could not read \
+             the files it writes. Run it as user {owner}, for example with sudo -u '#{owner}'",
         directory.display()
     );
     Ok(())
 }
 
-/// # Errors
-/// If the node has no account yet: its founding was interrupted.
+/// Checks that the node has an account. If it has none, initialization was interrupted.
 pub(crate) fn check_complete(directory: &Path, accounts: usize) -> anyhow::Result<()> {
     ensure!(
         accounts > 0,
-        "{directory} was founded and has no account yet: bring that to its end with `fanfare init --data-dir {directory}`",
+        "{directory} has no account yet because initialization was interrupted. Complete it with `fanfare \
+             init --data-dir {directory}`",
         directory = directory.display()
     );
     Ok(())
 }
 
-/// # Errors
-/// If the directory holds files of others.
+/// Rejects an uninitialized directory that contains unrelated files.
 pub(crate) fn check_not_foreign(directory: &Path) -> anyhow::Result<()> {
     match contents(directory)? {
         Contents::Node | Contents::Empty => Ok(()),
@@ -137,28 +133,25 @@ pub(crate) fn check_not_foreign(directory: &Path) -> anyhow::Result<()> {
 
 fn foreign(directory: &Path, name: &str) -> anyhow::Error {
     anyhow::anyhow!(
-        "{} is no data directory and holds {name:?}, which is not Fanfare's: nothing was written; name another \
-         directory with --data-dir",
+        "{} is not a data directory and contains the unrelated file {name:?}. Nothing was written. Choose \
+             another directory with --data-dir",
         directory.display()
     )
 }
 
-/// Number of partitions of `events` that the directory has logs for: one more than the highest of them.
-///
-/// # Errors
-/// If the logs cannot be listed.
+/// Returns the number of event partitions in the directory, which is the highest index plus one.
 pub(crate) fn partitions_on_disk(directory: &Path) -> anyhow::Result<u16> {
     let logs = directory.join("logs");
     let entries = match fs::read_dir(&logs) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
-        Err(error) => return Err(error).with_context(|| format!("list {}", logs.display())),
+        Err(error) => return Err(error).with_context(|| format!("cannot list {}", logs.display())),
     };
     let first = log_name(PartitionId::events(0));
-    let prefix = first.strip_suffix('0').expect("the name of a log ends in its partition's number");
+    let prefix = first.strip_suffix('0').expect("a log name ends with its partition index");
     let mut partitions = 0;
     for entry in entries {
-        let name = entry.with_context(|| format!("list {}", logs.display()))?.file_name();
+        let name = entry.with_context(|| format!("cannot list {}", logs.display()))?.file_name();
         let index = name.to_str().and_then(|name| name.strip_prefix(prefix)?.parse::<u16>().ok());
         partitions = partitions.max(index.map_or(0, |index| index.saturating_add(1)));
     }
@@ -177,29 +170,29 @@ mod tests {
     }
 
     #[test]
-    fn only_a_directory_with_an_identity_is_served() {
+    fn only_initialized_directories_are_served() {
         let folder = tempfile::tempdir().unwrap();
         let directory = folder.path().join("data");
-        let refused = |expected: &str| {
-            let error = check_founded(&config(&directory, 1)).unwrap_err().to_string();
+        let rejected = |expected: &str| {
+            let error = check_initialized(&config(&directory, 1)).unwrap_err().to_string();
             assert!(error.contains(expected) && error.contains("data"), "{error}");
         };
-        refused("fanfare init --data-dir");
-        assert!(!directory.exists(), "a refusal makes nothing");
+        rejected("fanfare init --data-dir");
+        assert!(!directory.exists(), "a failed check creates nothing");
         fs::create_dir(&directory).unwrap();
-        refused("fanfare init --data-dir");
+        rejected("fanfare init --data-dir");
         fs::create_dir(directory.join("lost+found")).unwrap();
         fs::create_dir(directory.join("logs")).unwrap();
-        refused("fanfare init --data-dir");
+        rejected("fanfare init --data-dir");
         fs::write(directory.join("holiday.jpg"), "").unwrap();
-        refused("holiday.jpg");
+        rejected("holiday.jpg");
         assert!(check_not_foreign(&directory).is_err());
         fs::write(directory.join("identity"), "").unwrap();
-        check_founded(&config(&directory, 1)).expect("a data directory, whatever else lies there");
+        check_initialized(&config(&directory, 1)).expect("an initialized directory may contain other files");
     }
 
     #[test]
-    fn fewer_partitions_than_the_directory_has_are_refused_with_both_numbers() {
+    fn reducing_partition_count_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("identity"), "").unwrap();
         for index in [0, 1, 9, 11] {
@@ -208,21 +201,21 @@ mod tests {
         }
         fs::create_dir_all(folder.path().join("logs/dead-letters-40")).unwrap();
         for enough in [12, 13] {
-            check_founded(&config(folder.path(), enough)).unwrap();
+            check_initialized(&config(folder.path(), enough)).unwrap();
         }
-        let error = check_founded(&config(folder.path(), 11)).unwrap_err().to_string();
+        let error = check_initialized(&config(folder.path(), 11)).unwrap_err().to_string();
         assert!(error.contains("publish.partitions is 11") && error.contains("the node has 12"), "{error}");
     }
 
     #[test]
-    fn another_user_than_the_owner_is_told_whom_to_run_as() {
+    fn wrong_user_error_names_the_owner() {
         let directory = Path::new("/var/lib/fanfare");
         check_user(directory, 65532, 65532).unwrap();
         for user in [0, 1000] {
-            let refused = check_user(directory, 65532, user).unwrap_err().to_string();
+            let rejected = check_user(directory, 65532, user).unwrap_err().to_string();
             assert!(
-                refused.contains("sudo -u '#65532'") && refused.contains("/var/lib/fanfare"),
-                "{refused}"
+                rejected.contains("sudo -u '#65532'") && rejected.contains("/var/lib/fanfare"),
+                "{rejected}"
             );
         }
     }

@@ -1,7 +1,6 @@
-//! `fanfare dev`: a node on loopback with an account, a receiver, a sample event type and a trickle of events,
-//! so that everything the broker does can be watched within seconds of cloning.
+//! `fanfare dev`, which runs a node on loopback with an account, a webhook receiver and a stream of sample events.
 //!
-//! Nothing here is a short cut: events go through gRPC, the replicated log and the ordinary webhook sink.
+//! The events take the normal path, through gRPC, the replicated log and the webhook sink.
 
 mod cluster;
 mod console;
@@ -33,41 +32,38 @@ use receiver::DevReceiver;
 pub(crate) use receiver_command::{ReceiverCommand, run as run_receiver};
 use sample::SampleLoad;
 
-/// Starts a node to try things out: no configuration, loopback only.
+/// Run a local development node that needs no configuration and listens only on loopback
 #[derive(Debug, clap::Args)]
 pub(crate) struct DevCommand {
-    /// Data directory, kept between starts.
+    /// Data directory, which is kept between runs
     #[arg(long, default_value = ".fanfare")]
     data_dir: PathBuf,
-    /// Keep nothing: a temporary directory, removed at the end.
+    /// Use a temporary data directory and delete it on exit
     #[arg(long, conflicts_with = "data_dir")]
     ephemeral: bool,
-    /// Nodes of the broker: 1, or 3 that are a cluster, each in a process of its own.
+    /// Number of nodes: 1, or 3 for a cluster with one process per node
     #[arg(long, default_value_t = 1, value_parser = nodes)]
     nodes: u8,
-    /// Port of the broker; 0 takes any free one. Of three nodes the others have ports 100 and 200 above it.
+    /// API port, or 0 for any free port. In a cluster, the other nodes use this port plus 100 and plus 200
     #[arg(long, default_value_t = 7070)]
     port: u16,
-    /// Port of the built-in receiver; 0 takes any free one.
+    /// Port of the built-in webhook receiver, or 0 for any free port
     #[arg(long, default_value_t = 7079)]
     receiver_port: u16,
-    /// Sample events per second; 0 publishes none.
+    /// Sample events to publish per second, or 0 for none
     #[arg(long, default_value_t = 1.0)]
     rate: f64,
-    /// Stop after so many sample events were published and delivered.
+    /// Exit after this many sample events have been published and delivered
     #[arg(long)]
     events: Option<u64>,
 }
 
-/// Runs until interrupted, or until `--events` were delivered.
-///
-/// # Errors
-/// If the node cannot start, or the samples cannot be registered.
+/// Runs until it is interrupted or `--events` events have been delivered.
 pub(crate) async fn run(command: DevCommand) -> anyhow::Result<()> {
     let started = Instant::now();
     anyhow::ensure!(
         (0.0..=1000.0).contains(&command.rate),
-        "--rate {}: give 0 to 1000 events a second; `fanfare bench publish` measures more",
+        "--rate {}: must be between 0 and 1000 events per second. For higher rates, use `fanfare bench publish`",
         command.rate
     );
     private_files::restrict_umask();
@@ -77,7 +73,8 @@ pub(crate) async fn run(command: DevCommand) -> anyhow::Result<()> {
     let receiver_address = SocketAddr::from(([127, 0, 0, 1], command.receiver_port));
     let listener = TcpListener::bind(receiver_address).await.with_context(|| {
         format!(
-            "listen on {receiver_address} for the built-in receiver; choose another port with --receiver-port"
+            "the built-in receiver cannot listen on {receiver_address}; choose another port with \
+                 --receiver-port"
         )
     })?;
     let destination = format!("http://{}/webhook", listener.local_addr()?);
@@ -85,7 +82,7 @@ pub(crate) async fn run(command: DevCommand) -> anyhow::Result<()> {
     let config = config(&command, &data_dir);
     telemetry::install(&config.telemetry)?;
     let broker = match command.nodes {
-        1 => DevBroker::alone(config, &data_dir).await?,
+        1 => DevBroker::single(config, &data_dir).await?,
         _ => DevBroker::Cluster(DevCluster::start(&data_dir.join("cluster"), command.port)?),
     };
     let key = broker.key(&data_dir).await?;
@@ -118,52 +115,52 @@ pub(crate) async fn run(command: DevCommand) -> anyhow::Result<()> {
     stop.cancel();
     tasks.close();
     tasks.wait().await;
-    // The reader of the output has seen enough, as in `fanfare dev | head`.
+    // A closed pipe, as in `fanfare dev | head`, is not an error.
     shown.or_else(|error| if terminal::is_closed_pipe(&error) { Ok(()) } else { Err(error) })
 }
 
-/// The nodes that are tried out.
+/// The node or cluster that dev mode runs.
 enum DevBroker {
-    Alone(Box<Server>),
+    Single(Box<Server>),
     Cluster(DevCluster),
 }
 
 impl DevBroker {
-    async fn alone(config: Config, data_dir: &Path) -> anyhow::Result<Self> {
+    async fn single(config: Config, data_dir: &Path) -> anyhow::Result<Self> {
         data_directory::check_not_foreign(data_dir)?;
         anyhow::ensure!(
             !original::is_copy(data_dir)?,
-            "{directory} is a copy of another node's data: remove it to begin anew, or make it this node's own by one start of \
-         `fanfare serve --accept-copy --data-dir {directory}`",
+            "{directory} is a copy of another node's data. Delete it to start from scratch, or adopt it by \
+                 running `fanfare serve --accept-copy --data-dir {directory}` once",
             directory = data_dir.display()
         );
-        Ok(Self::Alone(Box::new(Server::start(config, egress()).await?)))
+        Ok(Self::Single(Box::new(Server::start(config, egress()).await?)))
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {
         match self {
-            Self::Alone(node) => vec![node.grpc],
+            Self::Single(node) => vec![node.grpc],
             Self::Cluster(cluster) => cluster.addresses(),
         }
     }
 
     async fn key(&self, data_dir: &Path) -> anyhow::Result<Secret> {
         match self {
-            Self::Alone(node) => key(node, data_dir).await,
+            Self::Single(node) => key(node, data_dir).await,
             Self::Cluster(cluster) => cluster.key().await,
         }
     }
 
     fn cluster(&mut self) -> Option<&mut DevCluster> {
         match self {
-            Self::Alone(_) => None,
+            Self::Single(_) => None,
             Self::Cluster(cluster) => Some(cluster),
         }
     }
 
     async fn stop(self) {
         match self {
-            Self::Alone(node) => node.shutdown().await,
+            Self::Single(node) => node.shutdown().await,
             Self::Cluster(cluster) => cluster.stop().await,
         }
     }
@@ -173,7 +170,7 @@ fn nodes(text: &str) -> Result<u8, String> {
     match text {
         "1" => Ok(1),
         "3" => Ok(3),
-        _ => Err("1 or 3: a cluster is founded by three nodes".to_owned()),
+        _ => Err("must be 1 or 3".to_owned()),
     }
 }
 
@@ -192,12 +189,12 @@ fn config(command: &DevCommand, data_dir: &Path) -> Config {
     config
 }
 
-/// Lets the client find the node; without a home there is no place for it, and the flags do.
+/// Saves a CLI context for this node. Without a home directory, the user must pass flags instead.
 fn write_context(grpc: SocketAddr, key: &Secret) -> anyhow::Result<SavedContext> {
     let Some(path) = fanfare_cli::context::default_path() else { return Ok(SavedContext::NoHome) };
     let saved = fanfare_cli::context::save(&path, CONTEXT, &format!("http://{grpc}"), key.expose());
-    let selected = saved.with_context(|| format!("write the client's contexts {}", path.display()))?;
-    Ok(if selected == CONTEXT { SavedContext::Selected } else { SavedContext::Beside { selected } })
+    let selected = saved.with_context(|| format!("cannot save the CLI context to {}", path.display()))?;
+    Ok(if selected == CONTEXT { SavedContext::Selected } else { SavedContext::NotSelected { selected } })
 }
 
 fn egress() -> EgressPolicy {
@@ -211,12 +208,16 @@ fn egress() -> EgressPolicy {
     }
 }
 
-/// The dev account's key: made on the first start, kept beside the data for the next.
+/// Returns the dev account's key, which is created on the first run and stored in the data directory.
 async fn key(node: &Server, data_dir: &Path) -> anyhow::Result<Secret> {
     let file = data_dir.join("dev-key");
     first_key::ensure(&node.catalog, "dev", &file).await?;
     let text = std::fs::read_to_string(&file).with_context(|| {
-        format!("read the dev account's key {}; remove {} to begin anew", file.display(), data_dir.display())
+        format!(
+            "cannot read the dev account's key from {}; delete {} to start from scratch",
+            file.display(),
+            data_dir.display()
+        )
     })?;
     Ok(Secret::new(text.trim().to_owned()))
 }

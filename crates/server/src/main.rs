@@ -1,4 +1,4 @@
-//! `fanfare`: the broker and its client in one program.
+//! The `fanfare` binary, which contains both the server and the CLI.
 
 mod admin;
 mod commands;
@@ -23,11 +23,11 @@ use self::{
     process::{schema_comparison, terminal, version},
 };
 
-/// A delivery allocates dozens of times, mostly on one thread and freed on another.
+/// Each delivery allocates dozens of times, and the memory is usually freed on a different thread.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-/// A self-hosted event-streaming broker: publish events, deliver them to sinks, lose none.
+/// A self-hosted event broker that stores events and delivers them to your sinks
 #[derive(Debug, Parser)]
 #[command(name = "fanfare", version = version())]
 #[command(
@@ -43,18 +43,18 @@ struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Start a node to try things out: loopback, sample events, a built-in receiver.
+    /// Run a local development node with sample events and a built-in webhook receiver
     Dev(dev::DevCommand),
     Receiver(dev::ReceiverCommand),
     Init(init::InitCommand),
-    /// Start a node from its configuration.
+    /// Run a node
     Serve(serve::ServeCommand),
-    /// Accounts: the tenants, for operators
+    /// Manage accounts
     #[command(subcommand)]
     Account(account::AccountSubcommand),
-    /// Work on the logs of a node that is stopped.
+    /// Repair the logs of a stopped node
     Log(accept_loss::LogCommand),
-    /// Print the completion of a shell, such as `source <(fanfare completion bash)`
+    /// Print a shell completion script, for example `source <(fanfare completion bash)`
     Completion {
         shell: clap_complete::Shell,
     },
@@ -67,7 +67,9 @@ enum Command {
 #[tokio::main]
 async fn main() -> ExitCode {
     abort_on_panic();
-    rustls::crypto::ring::default_provider().install_default().expect("the first and only crypto provider");
+    rustls::crypto::ring::default_provider()
+        .install_default()
+        .expect("no other crypto provider is installed");
     let arguments = match command_line::parse() {
         Ok(arguments) => arguments,
         Err(exit) => return exit,
@@ -84,7 +86,7 @@ async fn main() -> ExitCode {
             account::print_first_key(command, arguments.global.output)
         }
         Command::Account(AccountSubcommand::OperatorKey(command)) => {
-            account::make_operator_key(command, arguments.global.output).await
+            account::create_operator_key(command, arguments.global.output).await
         }
         Command::Log(command) => accept_loss::run(command).await,
         Command::Completion { shell } => print_completion(shell),
@@ -107,8 +109,8 @@ fn print_completion(shell: clap_complete::Shell) -> anyhow::Result<()> {
     Ok(terminal::print(String::from_utf8(script)?.trim_end())?)
 }
 
-/// A task that dies alone looks like one that hangs. The release aborts by its profile; other builds do the same, so that
-/// their tests show what the release does.
+/// Aborts the process on any panic, because a task that dies alone looks like a hang. Release builds already abort.
+/// This makes other builds, and therefore the tests, behave the same way.
 fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -24,21 +24,21 @@ use crate::{
     admin::{MetricSources, Vitals},
     config::Config,
     data_directory::{
-        operator_key::KeyMaker,
+        operator_key::KeyRequestHandler,
         original::{self, DeliveryStart},
         store::EXIT_DISK_FAILED,
     },
     process::{descriptors, disk_watch, schema_comparison, terminal},
 };
 
-/// Exit code of a process that can no longer accept connections.
+/// The exit code when the node can no longer accept connections.
 pub(crate) const EXIT_LISTENER_FAILED: i32 = 71;
 
 /// A running node and its listeners.
 pub(crate) struct Server {
     pub(crate) catalog: Catalog,
     pub(crate) grpc: SocketAddr,
-    /// The certificate of the gRPC port; none without TLS.
+    /// The certificate of the public port, or `None` without TLS.
     pub(crate) certificate: Option<Arc<NodeCertificate>>,
     pub(crate) vitals: Vitals,
     pub(crate) metrics: MetricSources,
@@ -47,18 +47,15 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Opens the data directory, recovers, and serves on the configured address (port 0: any free one).
+    /// Opens the data directory, recovers it, and serves on the configured address.
     ///
     /// # Errors
-    /// If the directory is in use, corrupt or unwritable, or the port is taken. The text says which.
+    /// If the directory is in use, corrupt or not writable, or if the port is in use.
     pub(crate) async fn start(config: Config, egress: EgressPolicy) -> anyhow::Result<Self> {
         Self::start_as(config, egress, DeliveryStart::OfOriginal).await
     }
 
-    /// As [`Self::start`]; the operator decides about deliveries.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
+    /// Like [`Self::start`], but `start` controls whether delivery is paused.
     pub(crate) async fn start_as(
         config: Config,
         egress: EgressPolicy,
@@ -73,7 +70,7 @@ impl Server {
         }
         let lifecycle = Lifecycle::default();
         let Lifecycle { stopping, stop_serving, listeners, stop_peers, tasks } = lifecycle.clone();
-        let runtime = ReplicationRuntime::start(&config).context("start the threads of replication")?;
+        let runtime = ReplicationRuntime::start(&config).context("cannot start the replication threads")?;
         let finding = Membership::find(&config, Environment::system(), tasks.clone(), stop_peers.clone());
         let Membership { store, host, founders, peers, certificate: peer_certificate } =
             TokioContext::new(finding, runtime.handle()).await?;
@@ -95,7 +92,9 @@ impl Server {
             tasks.spawn(peers.follow_catalog(catalog.watch(), stop_peers));
         }
         tasks.spawn(watch_disk(store.clone(), stop_serving.clone()));
-        tasks.spawn(KeyMaker::new(&config.node.data_dir, &catalog, &environment).run(stop_serving.clone()));
+        tasks.spawn(
+            KeyRequestHandler::new(&config.node.data_dir, &catalog, &environment).run(stop_serving.clone()),
+        );
         // The port is already bound, so clients that connect now wait in its backlog.
         node.wait_for_leaders().await;
 
@@ -144,10 +143,7 @@ impl Server {
     }
 }
 
-/// The certificate of the gRPC port, if it has one.
-///
-/// # Errors
-/// If clients would refuse it. The text names the setting and the file.
+/// Loads the public port's certificate, if one is configured. Fails if clients would reject it.
 pub(crate) fn certificate(config: &Config) -> anyhow::Result<Option<NodeCertificate>> {
     let files = config.listen.tls.files();
     Ok(files.map(|files| NodeCertificate::load(files, Environment::system())).transpose()?)
@@ -162,26 +158,26 @@ async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
     })
 }
 
-/// Ends the process if the disk stalls: nothing is acknowledged meanwhile, and whoever starts the process again may
-/// find the disk answering, or another node takes over.
+/// Exits the process if the disk stalls. A stalled node cannot acknowledge anything, whereas after an exit another node
+/// can take over, or a restart may find the disk working again.
 async fn watch_disk(store: Store, stop: CancellationToken) {
     tokio::select! {
         biased;
         () = stop.cancelled() => {}
         waited = disk_watch::stalled(|| store.oldest_unsynced()) => {
             let waited_ms = waited.as_millis();
-            tracing::error!(waited_ms, "the disk answers no write; the node stops: check the disk and start again");
-            terminal::say(&format!("fanfare: the disk answers no write for {waited_ms} ms, the node stops"));
+            tracing::error!(waited_ms, "exiting because the disk has stalled; check the disk and restart the node");
+            terminal::say(&format!("fanfare: exiting because the disk has not completed a write for {waited_ms} ms"));
             process::exit(EXIT_DISK_FAILED);
         }
     }
 }
 
-/// A node that cannot serve is of no use: the process ends, and whoever watches it starts it again.
+/// Serves the public port. Exits the process if the listener fails, so that a supervisor can restart it.
 async fn serve(port: PublicPort, services: Services, limits: ListenerLimits, stop: CancellationToken) {
     if let Err(error) = fanfare_edge::serve(port, services, limits, stop).await {
         let error = anyhow::Error::from(error);
-        tracing::error!(error = %format!("{error:#}"), "the gRPC listener failed; the process ends");
+        tracing::error!(error = %format!("{error:#}"), "exiting because the gRPC listener failed");
         process::exit(EXIT_LISTENER_FAILED);
     }
 }

@@ -1,4 +1,4 @@
-//! The standard health service: whether the node can do its job, for all of it and for each service.
+//! The standard gRPC health service, for the whole node and for individual services.
 
 use std::pin::Pin;
 
@@ -9,32 +9,32 @@ use tonic_health::pb::{
     HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus, health_server::Health,
 };
 
-/// The one service that a node without room for events cannot offer.
+/// The only service that is unavailable while the node rejects events.
 const PUBLISHER: &str = "fanfare.v1.PublisherService";
 
-/// Ability of the node to do its job.
+/// Whether the node can serve requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readiness {
     Ready,
-    /// Some or all events would be refused; all else works.
-    RefusesEvents,
-    /// Calls are answered for a while still, and clients should go elsewhere.
+    /// Some or all published events would be rejected. Everything else works.
+    RejectsEvents,
+    /// The node is shutting down. It still serves requests, but clients should move to another node.
     Stopping,
 }
 
-/// Answers health checks by what the node says of itself.
+/// Responds to health checks with the node's current readiness.
 pub(super) struct HealthChecks(pub(super) watch::Receiver<Readiness>);
 
 impl Readiness {
     fn allows(self, service: &str) -> bool {
         match self {
             Self::Ready => true,
-            Self::RefusesEvents => !service.is_empty() && service != PUBLISHER,
+            Self::RejectsEvents => !service.is_empty() && service != PUBLISHER,
             Self::Stopping => false,
         }
     }
 
-    fn answer(self, service: &str) -> HealthCheckResponse {
+    fn response(self, service: &str) -> HealthCheckResponse {
         let status = if self.allows(service) { ServingStatus::Serving } else { ServingStatus::NotServing };
         HealthCheckResponse { status: status as i32 }
     }
@@ -53,16 +53,16 @@ impl Health for HealthChecks {
         let service = request.into_inner().service;
         if !is_known(&service) {
             return Err(Status::not_found(format!(
-                "service {service:?} does not exist here: an empty name asks for the whole node, others are such as \
-                 {PUBLISHER}"
+                "service {service:?} does not exist: use an empty name to check the whole node, or a service \
+                     name such as {PUBLISHER}"
             )));
         }
-        Ok(Response::new(self.0.borrow().answer(&service)))
+        Ok(Response::new(self.0.borrow().response(&service)))
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
-    /// Ends with the node. A service that does not exist is answered as unknown, as the protocol asks.
+    /// Streams status changes until the node stops. As the protocol requires, an unknown service is not an error.
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,
@@ -75,13 +75,13 @@ impl Health for HealthChecks {
             let now = *readiness.borrow_and_update();
             Some((now, (readiness, false)))
         });
-        let answers = changes.map(move |readiness| {
+        let responses = changes.map(move |readiness| {
             Ok(if is_known(&service) {
-                readiness.answer(&service)
+                readiness.response(&service)
             } else {
                 HealthCheckResponse { status: ServingStatus::ServiceUnknown as i32 }
             })
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 }

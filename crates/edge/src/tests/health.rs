@@ -5,7 +5,7 @@ use tonic_health::pb::{
 use super::*;
 
 #[tokio::test]
-async fn health_checks_answer_for_the_node_and_for_each_service_it_has() {
+async fn health_checks_cover_node_and_each_service() {
     use ServingStatus::{NotServing, ServiceUnknown, Serving};
     let node = Node::new().await;
     let mut client = HealthClient::new(node.channel.clone());
@@ -14,7 +14,7 @@ async fn health_checks_answer_for_the_node_and_for_each_service_it_has() {
     let mut watched = client.watch(request("")).await.unwrap().into_inner();
     let table = [
         (Readiness::Ready, [Serving, Serving, Serving]),
-        (Readiness::RefusesEvents, [NotServing, NotServing, Serving]),
+        (Readiness::RejectsEvents, [NotServing, NotServing, Serving]),
         (Readiness::Stopping, [NotServing; 3]),
         (Readiness::Ready, [Serving, Serving, Serving]),
     ];
@@ -24,13 +24,15 @@ async fn health_checks_answer_for_the_node_and_for_each_service_it_has() {
             let answer = client.check(request(service)).await.unwrap().into_inner();
             assert_eq!(answer.status(), expected, "{service:?} while {readiness:?}");
         }
-        let told = timeout(DEADLINE, watched.message()).await.expect("a change is told").unwrap().unwrap();
+        let told =
+            timeout(DEADLINE, watched.message()).await.expect("the change is reported").unwrap().unwrap();
         assert_eq!(told.status(), expected[0], "watched while {readiness:?}");
     }
     for unknown in ["fanfare.v1.NoService", "fanfare.v1", "SinkService"] {
         assert_eq!(client.check(request(unknown)).await.unwrap_err().code(), Code::NotFound, "{unknown}");
     }
     let mut unknown = client.watch(request("nope")).await.unwrap().into_inner();
-    let told = timeout(DEADLINE, unknown.message()).await.expect("it is answered").unwrap().unwrap();
+    let told =
+        timeout(DEADLINE, unknown.message()).await.expect("the response arrives in time").unwrap().unwrap();
     assert_eq!(told.status(), ServiceUnknown);
 }

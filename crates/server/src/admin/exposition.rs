@@ -1,4 +1,4 @@
-//! The text format of Prometheus, version 0.0.4: what a scrape is answered with.
+//! The Prometheus text exposition format, version 0.0.4.
 
 use std::fmt::{Display, Write};
 
@@ -16,18 +16,18 @@ pub(super) enum MetricKind {
 /// Label names and their values.
 pub(super) type Labels<'a> = &'a [(&'static str, &'a str)];
 
-/// The text of one scrape.
+/// The response body of one scrape.
 #[derive(Default)]
 pub(super) struct Exposition(String);
 
-/// One metric, which takes its samples.
+/// A metric to which samples can be added.
 pub(super) struct Metric<'a> {
     text: &'a mut String,
     name: &'static str,
 }
 
 impl Exposition {
-    /// Begins a metric. It is named in the text even if it gets no samples.
+    /// Starts a metric. Its `HELP` and `TYPE` lines are written even if it has no samples.
     pub(super) fn metric(&mut self, name: &'static str, kind: MetricKind, help: &str) -> Metric<'_> {
         let kind = match kind {
             MetricKind::Counter => "counter",
@@ -57,13 +57,13 @@ impl Exposition {
 }
 
 impl Metric<'_> {
-    /// Each combination of label values once.
+    /// Adds a sample. Each combination of label values must be added only once.
     pub(super) fn sample(&mut self, labels: Labels<'_>, value: impl Display) -> &mut Self {
         self.line("", labels, value);
         self
     }
 
-    /// The samples of a histogram of seconds.
+    /// Adds the samples of a histogram, in seconds.
     pub(super) fn distribution(&mut self, labels: Labels<'_>, distribution: &Distribution) {
         let Distribution { cumulative, count, sum } = distribution;
         for (bound, count) in cumulative {
@@ -90,7 +90,7 @@ impl Metric<'_> {
 }
 
 fn write(text: &mut String, written: std::fmt::Arguments<'_>) {
-    text.write_fmt(written).expect("a string takes every write");
+    text.write_fmt(written).expect("writing to a string cannot fail");
 }
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_are_written_with_their_labels_escaped() {
+    fn label_values_are_escaped() {
         let mut exposition = Exposition::default();
         exposition.gauge("free_bytes", "Free space.").sample(&[], 12);
         exposition
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn histogram_ends_with_a_bucket_of_all_observations() {
+    fn histogram_ends_with_inf_bucket() {
         let histogram = Histogram::default();
         for millis in [2, 7_200_000] {
             histogram.record(Duration::from_millis(millis));

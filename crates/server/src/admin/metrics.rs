@@ -1,5 +1,4 @@
-//! The metrics of a node, read from its parts when a scrape asks. Every name, with its labels and meaning, stands in
-//! `docs/metrics.md`.
+//! The node's metrics, collected from its components on each scrape. `docs/metrics.md` describes every metric.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,11 +15,11 @@ use fanfare_tls::NodeCertificate;
 use super::exposition::Exposition;
 use crate::process::version;
 
-/// Subscriptions with series of their own, the first by their ids; the others share one.
+/// The number of subscriptions, in ID order, that get their own series. The rest share one series.
 const SUBSCRIPTIONS_MAX: usize = 500;
 const OTHERS: &str = "other";
 
-/// The parts of a started node that its metrics are read from.
+/// The components that metrics are collected from.
 #[derive(Clone)]
 pub(crate) struct MetricSources {
     pub(crate) store: Store,
@@ -29,18 +28,19 @@ pub(crate) struct MetricSources {
     pub(crate) directory: Directory,
     pub(crate) ingest: Ingest,
     pub(crate) delivery: Delivery,
-    /// The connections to other nodes; none of a node alone.
+    /// The peer transport, or `None` in a single-node deployment.
     pub(crate) peers: Option<TcpTransport>,
-    /// The certificate of the port for clients.
+    /// The certificate of the public port.
     pub(crate) certificate: Option<Arc<NodeCertificate>>,
-    /// The certificate of the port for other nodes.
+    /// The certificate of the peer port.
     pub(crate) peer_certificate: Option<Arc<NodeCertificate>>,
 }
 
-/// The answer to a scrape. A node that has not started has a version, and nothing else to tell.
+/// Returns the metrics as text. Until the node has started, only the build information is reported.
 pub(super) fn scrape(node: Option<&MetricSources>) -> String {
     let mut to = Exposition::default();
-    to.gauge("fanfare_build_info", "Version of the program; always 1.").sample(&[("version", version())], 1);
+    to.gauge("fanfare_build_info", "The version of the binary, as a label. The value is always 1.")
+        .sample(&[("version", version())], 1);
     if let Some(node) = node {
         node.publishing(&mut to);
         node.storage(&mut to);
@@ -48,7 +48,7 @@ pub(super) fn scrape(node: Option<&MetricSources>) -> String {
         node.certificates(&mut to);
         let DeliveryMetrics { attempts, subscriptions } = node.delivery.metrics();
         deliveries(&mut to, &attempts);
-        backlogs(&mut to, &folded(subscriptions));
+        backlogs(&mut to, &merge_excess(subscriptions));
     }
     to.into_text()
 }
@@ -57,17 +57,17 @@ impl MetricSources {
     fn publishing(&self, to: &mut Exposition) {
         let metrics = self.ingest.metrics();
         let refused = metrics.refused();
-        to.counter("fanfare_publish_events_total", "Published events by their result.")
+        to.counter("fanfare_publish_events_total", "Published events, by result.")
             .sample(&[("result", "committed")], metrics.committed())
             .sample(&[("result", "duplicate")], metrics.duplicates())
             .sample(&[("result", "rejected")], refused.values().sum::<u64>());
-        let mut rejected = to.counter("fanfare_publish_rejected_total", "Refused events by the reason.");
+        let mut rejected = to.counter("fanfare_publish_rejected_total", "Rejected events, by reason.");
         for (reason, count) in refused {
             rejected.sample(&[("reason", reason)], count);
         }
-        to.counter("fanfare_publish_bytes_total", "Bytes of published events, without the rejected ones.")
+        to.counter("fanfare_publish_bytes_total", "Bytes of published events, excluding rejected events.")
             .sample(&[], metrics.taken_bytes());
-        to.histogram("fanfare_publish_duration_seconds", "Time from the append of events to their commit.")
+        to.histogram("fanfare_publish_duration_seconds", "Time from appending events to committing them.")
             .distribution(&[], &metrics.commits.distribution());
     }
 
@@ -77,16 +77,20 @@ impl MetricSources {
             let bytes = location.local().map_or(0, fanfare_partition::Partition::log_size_bytes);
             sizes.iter_mut().filter(|(stream, _)| *stream == id.stream).for_each(|(_, sum)| *sum += bytes);
         }
-        let mut size = to.gauge("fanfare_log_size_bytes", "Size of this node's logs.");
+        let mut size = to.gauge("fanfare_log_size_bytes", "Size of the logs on this node, by stream.");
         for (stream, bytes) in sizes {
             size.sample(&[("stream", stream.name())], bytes);
         }
-        to.histogram("fanfare_log_fsync_duration_seconds", "Time of the syncs that appends wait for.")
-            .distribution(&[], &self.store.syncs());
-        to.gauge("fanfare_disk_free_bytes", "Free space of the data directory's file system.")
+        to.histogram(
+            "fanfare_log_fsync_duration_seconds",
+            "Duration of the fsync calls that appends wait for.",
+        )
+        .distribution(&[], &self.store.syncs());
+        to.gauge("fanfare_disk_free_bytes", "Free space on the file system that holds the data directory.")
             .sample(&[], self.store.free_bytes());
-        let mut total = to.gauge("fanfare_disk_total_bytes", "Size of the data directory's file system.");
-        // The free space has told already if the file system does not answer.
+        let mut total =
+            to.gauge("fanfare_disk_total_bytes", "Size of the file system that holds the data directory.");
+        // Omit the sample if the call fails. The free space metric already reflects that failure.
         if let Ok(system) = rustix::fs::statvfs(self.store.dir()) {
             total.sample(&[], system.f_blocks.saturating_mul(system.f_frsize));
         }
@@ -100,11 +104,11 @@ impl MetricSources {
         to.gauge("fanfare_raft_groups", "Raft groups with a replica on this node.").sample(&[], roles.len());
         to.gauge("fanfare_raft_leaders", "Raft groups that this node leads.")
             .sample(&[], count(|role| matches!(role, Role::Leader { .. })));
-        to.gauge("fanfare_raft_groups_without_leader", "Raft groups for which this node knows no leader.")
+        to.gauge("fanfare_raft_groups_without_leader", "Raft groups on this node that have no known leader.")
             .sample(&[], count(|role| !matches!(role, Role::Leader { .. } | Role::Follower { .. })));
-        to.counter("fanfare_raft_leader_changes_total", "Elections of a leader, as this node has seen them.")
+        to.counter("fanfare_raft_leader_changes_total", "Leader changes observed by this node.")
             .sample(&[], self.host.leader_changes());
-        let mut peer_up = to.gauge("fanfare_raft_peer_up", "1 for another node that can be reached, else 0.");
+        let mut peer_up = to.gauge("fanfare_raft_peer_up", "Whether the peer is reachable (1) or not (0).");
         for (peer, is_up) in self.peers.as_ref().map(TcpTransport::peers).unwrap_or_default() {
             peer_up.sample(&[("peer", &peer.to_string())], u8::from(is_up));
         }
@@ -113,7 +117,7 @@ impl MetricSources {
     fn certificates(&self, to: &mut Exposition) {
         let mut not_after = to.gauge(
             "fanfare_tls_certificate_not_after_timestamp_seconds",
-            "End of the certificate of each port that has one.",
+            "Expiry time of each listener's TLS certificate.",
         );
         for (listener, certificate) in [("grpc", &self.certificate), ("peers", &self.peer_certificate)] {
             if let Some(certificate) = certificate {
@@ -124,26 +128,27 @@ impl MetricSources {
 }
 
 fn deliveries(to: &mut Exposition, kinds: &BTreeMap<String, Arc<fanfare_delivery::AttemptMetrics>>) {
-    let mut attempts = to.counter("fanfare_delivery_attempts_total", "Attempts to deliver an event.");
+    let mut attempts =
+        to.counter("fanfare_delivery_attempts_total", "Delivery attempts, by sink kind and outcome.");
     for (kind, metrics) in kinds {
         for (outcome, count) in metrics.outcomes() {
             attempts.sample(&[("sink_kind", kind), ("outcome", outcome)], count);
         }
     }
     let mut requests =
-        to.histogram("fanfare_delivery_attempt_duration_seconds", "Time of requests to sinks.");
+        to.histogram("fanfare_delivery_attempt_duration_seconds", "Duration of requests to sinks.");
     for (kind, metrics) in kinds {
         requests.distribution(&[("sink_kind", kind)], &metrics.requests.distribution());
     }
     let mut latency =
-        to.histogram("fanfare_delivery_latency_seconds", "Time from the append of an event to its delivery.");
+        to.histogram("fanfare_delivery_latency_seconds", "Time from appending an event to delivering it.");
     for (kind, metrics) in kinds {
         latency.distribution(&[("sink_kind", kind)], &metrics.latencies.distribution());
     }
 }
 
-/// At most [`SUBSCRIPTIONS_MAX`] by their own names.
-fn folded<Id: Ord + ToString>(
+/// Labels the first [`SUBSCRIPTIONS_MAX`] subscriptions with their IDs and merges the rest into one entry.
+fn merge_excess<Id: Ord + ToString>(
     subscriptions: BTreeMap<Id, SubscriptionBacklog>,
 ) -> Vec<(String, SubscriptionBacklog)> {
     let mut named: Vec<_> = subscriptions.into_iter().map(|(id, each)| (id.to_string(), each)).collect();
@@ -162,18 +167,20 @@ fn backlogs(to: &mut Exposition, subscriptions: &[(String, SubscriptionBacklog)]
             metric.sample(&[("subscription", subscription)], value(each));
         }
     };
-    write("fanfare_subscription_backlog_events", "Events that wait for their delivery.", |each| {
+    write("fanfare_subscription_backlog_events", "Events awaiting delivery.", |each| {
         each.pending.to_string()
     });
-    write("fanfare_subscription_oldest_pending_age_seconds", "Age of the oldest of these events.", |each| {
-        each.oldest_age.as_secs_f64().to_string()
-    });
-    write("fanfare_subscription_dead_letters", "Events that have become dead letters.", |each| {
+    write(
+        "fanfare_subscription_oldest_pending_age_seconds",
+        "Age of the oldest event awaiting delivery.",
+        |each| each.oldest_age.as_secs_f64().to_string(),
+    );
+    write("fanfare_subscription_dead_letters", "Events moved to the dead-letter queue.", |each| {
         each.dead_lettered.to_string()
     });
     write(
         "fanfare_subscription_accounting_gap",
-        "Events that were matched and are forgotten; must be 0.",
+        "Matched events that are unaccounted for. Must be 0.",
         |each| each.unaccounted.to_string(),
     );
 }

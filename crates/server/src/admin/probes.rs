@@ -1,5 +1,7 @@
-//! The meaning of the probes. None depends on a quorum at the moment: without one, clients are to reach the node and be told to
-//! try again, and no node is to be restarted for the failure of its peers.
+//! The liveness, readiness and startup probes.
+//!
+//! No probe depends on a current quorum. Without a quorum, clients should still reach the node and get a retryable
+//! error, and a node should not be restarted because its peers have failed.
 
 use std::fmt::Write;
 
@@ -9,29 +11,29 @@ use tokio_util::sync::CancellationToken;
 
 use crate::process::disk_watch::STALLED_MAX;
 
-/// The parts of a started node that the probes look at.
+/// The node state that the probes check.
 #[derive(Clone)]
 pub(crate) struct Vitals {
     pub(crate) store: Store,
-    /// Events are refused while less is free.
+    /// Events are rejected while the free space is below this value.
     pub(crate) disk_reserve_bytes: u64,
-    /// True from when the node has once shown everything that its cluster had acknowledged.
+    /// Becomes true once the node has caught up with everything that its cluster had acknowledged.
     pub(crate) caught_up: watch::Receiver<bool>,
-    /// Clients should go elsewhere, and are served meanwhile.
+    /// Cancelled when shutdown begins. Clients are still served, but should move to another node.
     pub(crate) stopping: CancellationToken,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Probe {
-    /// The process answers, and its disk takes writes. Otherwise a restart may help.
+    /// The process responds and its disk completes writes. If not, a restart may help.
     Live,
-    /// Clients may be sent here.
+    /// The node can serve clients.
     Ready,
-    /// Recovery is over, and the node has joined its cluster. Stays true.
+    /// Recovery has finished and the node has joined its cluster. Once this passes, it always passes.
     Started,
 }
 
-/// Results of all checks of one probe.
+/// The results of one probe's checks.
 pub(super) struct Report {
     probe: Probe,
     checks: Vec<Check>,
@@ -39,17 +41,17 @@ pub(super) struct Report {
 
 struct Check {
     name: &'static str,
-    /// The part that is missing; none of a check that passed.
+    /// Why the check failed, or `None` if it passed.
     problem: Option<String>,
 }
 
 impl Report {
-    /// `node` is none until it has started.
+    /// Runs the probe's checks. `node` is `None` until the node has started.
     pub(super) fn new(probe: Probe, node: Option<&Vitals>) -> Self {
         let checks = match (probe, node) {
             (Probe::Live, None) => Vec::new(),
             (Probe::Started | Probe::Ready, None) => vec![recovered(false)],
-            (Probe::Live, Some(node)) => vec![disk_answers(node)],
+            (Probe::Live, Some(node)) => vec![disk_responds(node)],
             (Probe::Started, Some(node)) => vec![recovered(true), caught_up(node)],
             (Probe::Ready, Some(node)) => {
                 vec![recovered(true), caught_up(node), not_stopping(node), disk_space(node)]
@@ -62,13 +64,13 @@ impl Report {
         self.checks.iter().all(|check| check.problem.is_none())
     }
 
-    /// `ok`, or all that is missing.
+    /// Returns `ok`, or the reasons for all failed checks on one line.
     pub(super) fn line(&self) -> String {
         let problems: Vec<_> = self.checks.iter().filter_map(|check| check.problem.as_deref()).collect();
         if problems.is_empty() { "ok\n".to_owned() } else { format!("{}\n", problems.join("; ")) }
     }
 
-    /// A line for each check, and one for all.
+    /// Returns one line per check, followed by the overall result.
     pub(super) fn verbose(&self) -> String {
         let mut text = String::new();
         for Check { name, problem } in &self.checks {
@@ -76,7 +78,7 @@ impl Report {
                 None => writeln!(text, "[+] {name}: ok"),
                 Some(problem) => writeln!(text, "[-] {name}: {problem}"),
             };
-            written.expect("a string takes every write");
+            written.expect("writing to a string cannot fail");
         }
         let verdict = if self.is_passed() { "passed" } else { "failed" };
         text + &format!("{} {verdict}\n", self.probe.name())
@@ -101,13 +103,13 @@ impl Check {
 
 fn recovered(has_started: bool) -> Check {
     Check::new("recovered", has_started, || {
-        "the node recovers its logs, or waits for other nodes of its cluster".to_owned()
+        "the node is recovering its logs or waiting for other nodes".to_owned()
     })
 }
 
 fn caught_up(node: &Vitals) -> Check {
     Check::new("caught-up", *node.caught_up.borrow(), || {
-        "the node has not yet caught up with its cluster, which takes a majority of the nodes".to_owned()
+        "the node has not yet caught up with its cluster; this requires a majority of the nodes".to_owned()
     })
 }
 
@@ -118,13 +120,13 @@ fn not_stopping(node: &Vitals) -> Check {
 fn disk_space(node: &Vitals) -> Check {
     let (free, reserve) = (node.store.free_bytes(), node.disk_reserve_bytes);
     Check::new("disk-space", free >= reserve, || {
-        format!("the disk has {free} bytes free, and events are taken from {reserve} on")
+        format!("the disk has {free} bytes free, but accepting events requires at least {reserve}")
     })
 }
 
-fn disk_answers(node: &Vitals) -> Check {
+fn disk_responds(node: &Vitals) -> Check {
     let waited = node.store.oldest_unsynced();
     Check::new("disk-answers", waited <= STALLED_MAX, || {
-        format!("the disk has answered no write for {} s", waited.as_secs())
+        format!("the disk has not completed a write for {} s", waited.as_secs())
     })
 }

@@ -1,4 +1,4 @@
-//! The probes of a node on its way from start to stop, over HTTP.
+//! Tests the probes over HTTP, from startup to shutdown.
 
 use fanfare_environment::Environment;
 use fanfare_log::{DiskFileSystem, Store, StoreOptions};
@@ -12,22 +12,22 @@ use tokio::{
 use super::*;
 use crate::config::StorageConfig;
 
-/// Status and body.
-async fn ask(port: &AdminPort, method: &str, target: &str) -> (u16, String) {
+/// Sends a request and returns the response status and body.
+async fn send(port: &AdminPort, method: &str, target: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(port.address.unwrap()).await.unwrap();
     let request = format!("{method} {target} HTTP/1.1\r\nhost: node\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    // To its end: the port closes the connection after one request.
-    stream.read_to_string(&mut answer).await.unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    // The server closes the connection after one request, so read until EOF.
+    stream.read_to_string(&mut response).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
 }
 
 async fn statuses(port: &AdminPort) -> [u16; 3] {
     let mut statuses = [0; 3];
     for (status, path) in statuses.iter_mut().zip(["/startupz", "/livez", "/readyz"]) {
-        *status = ask(port, "GET", path).await.0;
+        *status = send(port, "GET", path).await.0;
     }
     statuses
 }
@@ -43,11 +43,11 @@ fn open_store(folder: &TempDir) -> Store {
 }
 
 #[tokio::test]
-async fn a_node_lives_before_it_has_started_is_ready_when_it_has_caught_up_and_not_when_it_stops() {
+async fn probes_follow_startup_catch_up_and_shutdown() {
     let folder = TempDir::new().unwrap();
     let port = AdminPort::open(Some(([127, 0, 0, 1], 0).into())).await.unwrap();
     assert_eq!(statuses(&port).await, [503, 200, 503]);
-    assert!(ask(&port, "GET", "/startupz").await.1.contains("recovers its logs"));
+    assert!(send(&port, "GET", "/startupz").await.1.contains("recovering its logs"));
 
     let (has_caught_up, stopping) = (watch::Sender::new(false), CancellationToken::new());
     port.observe(Vitals {
@@ -57,25 +57,25 @@ async fn a_node_lives_before_it_has_started_is_ready_when_it_has_caught_up_and_n
         stopping: stopping.clone(),
     });
     assert_eq!(statuses(&port).await, [503, 200, 503]);
-    assert!(ask(&port, "GET", "/readyz").await.1.contains("not yet caught up"));
+    assert!(send(&port, "GET", "/readyz").await.1.contains("not yet caught up"));
 
     has_caught_up.send_replace(true);
     assert_eq!(statuses(&port).await, [200, 200, 200]);
-    assert_eq!(ask(&port, "GET", "/readyz").await.1, "ok\n");
+    assert_eq!(send(&port, "GET", "/readyz").await.1, "ok\n");
     let checks =
         "[+] recovered: ok\n[+] caught-up: ok\n[+] not-stopping: ok\n[+] disk-space: ok\nreadyz passed\n";
-    assert_eq!(ask(&port, "GET", "/readyz?verbose").await.1, checks);
+    assert_eq!(send(&port, "GET", "/readyz?verbose").await.1, checks);
 
     stopping.cancel();
     assert_eq!(statuses(&port).await, [200, 200, 503]);
-    assert_eq!(ask(&port, "GET", "/readyz").await.1, "the node is stopping\n");
+    assert_eq!(send(&port, "GET", "/readyz").await.1, "the node is stopping\n");
     assert!(
-        ask(&port, "GET", "/readyz?verbose=1").await.1.contains("[-] not-stopping: the node is stopping\n")
+        send(&port, "GET", "/readyz?verbose=1").await.1.contains("[-] not-stopping: the node is stopping\n")
     );
 }
 
 #[tokio::test]
-async fn a_node_on_a_full_disk_lives_and_is_not_ready() {
+async fn node_with_full_disk_is_live_but_not_ready() {
     let folder = TempDir::new().unwrap();
     let port = AdminPort::open(Some(([127, 0, 0, 1], 0).into())).await.unwrap();
     port.observe(Vitals {
@@ -85,15 +85,15 @@ async fn a_node_on_a_full_disk_lives_and_is_not_ready() {
         stopping: CancellationToken::new(),
     });
     assert_eq!(statuses(&port).await, [200, 200, 503]);
-    assert!(ask(&port, "GET", "/readyz").await.1.contains("bytes free"));
+    assert!(send(&port, "GET", "/readyz").await.1.contains("bytes free"));
 }
 
 #[tokio::test]
-async fn other_paths_and_methods_are_told_what_there_is() {
+async fn unknown_paths_and_methods_are_rejected() {
     let port = AdminPort::open(Some(([127, 0, 0, 1], 0).into())).await.unwrap();
-    assert_eq!(ask(&port, "GET", "/").await, (404, PATHS.to_owned()));
-    assert_eq!(ask(&port, "POST", "/livez").await.0, 405);
-    assert_eq!(ask(&port, "HEAD", "/livez").await, (200, String::new()));
+    assert_eq!(send(&port, "GET", "/").await, (404, PATHS.to_owned()));
+    assert_eq!(send(&port, "POST", "/livez").await.0, 405);
+    assert_eq!(send(&port, "HEAD", "/livez").await, (200, String::new()));
     let taken = AdminPort::open(port.address).await.err().unwrap().to_string();
     assert!(taken.contains("listen.admin") && taken.contains("FANFARE_LISTEN__ADMIN"), "{taken}");
     assert!(AdminPort::open(None).await.unwrap().address.is_none());

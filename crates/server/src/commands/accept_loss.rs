@@ -1,4 +1,4 @@
-//! `fanfare log accept-loss`: what an operator can do about a damaged partition that has no other replica.
+//! `fanfare log accept-loss`, which repairs a damaged partition that has no other replica.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use fanfare_partition::{DamageReport, DamagedRange, accept_loss, survey_damage};
 
 use crate::{config::load::configuration, data_directory::stopped_node};
 
-/// Work on the logs of a node that is stopped.
+/// Repair the logs of a stopped node
 #[derive(Debug, clap::Args)]
 pub(crate) struct LogCommand {
     #[command(subcommand)]
@@ -18,35 +18,37 @@ pub(crate) struct LogCommand {
 
 #[derive(Debug, clap::Subcommand)]
 enum LogSubcommand {
-    /// Let a damaged partition go on without what cannot be read.
+    /// Return a damaged partition to service by discarding its unreadable entries
     ///
-    /// Reads every entry of the partition and says what is lost. With --yes, empty entries take the place of the
-    /// lost ones, so that every other event stays readable at its offset and no offset is given away twice. Damaged
-    /// files are kept in the data directory, under quarantine/. The node must be stopped. Refused for a partition
-    /// that ever had another replica: a new replica is filled from the others instead.
+    /// Reads the whole partition and reports what is lost. With --yes, replaces the lost entries with empty ones, so
+    /// that all other events keep their offsets and no offset is reused. The damaged files are kept under quarantine/
+    /// in the data directory.
+    ///
+    /// Stop the node first. This command rejects a partition that has ever had another replica. Rebuild such a
+    /// partition from its other replicas instead.
     AcceptLoss(AcceptLossArguments),
 }
 
 #[derive(Debug, clap::Args)]
 struct AcceptLossArguments {
-    /// Configuration file of the node.
+    /// Path to the node's configuration file (TOML)
     #[arg(long, env = "FANFARE_CONFIG")]
     config: Option<PathBuf>,
-    /// Overrides node.data_dir.
+    /// Data directory (overrides node.data_dir)
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Such as events/0 or dead-letters/0.
+    /// Partition to repair, such as events/0 or dead-letters/0
     #[arg(long, value_parser = partition)]
     partition: PartitionId,
-    /// Do it; otherwise it is only said what would be lost.
+    /// Apply the repair. Without this flag, the command only reports what would be lost
     #[arg(long)]
     yes: bool,
 }
 
 fn partition(text: &str) -> Result<PartitionId, String> {
     if text.starts_with("catalog") {
-        return Err("the catalog's entries build on each other, so it cannot go on without some of them: restore the \
-                    data directory from a backup"
+        return Err("the catalog cannot be repaired this way because each entry depends on earlier ones. Restore the \
+            data directory from a backup"
             .to_owned());
     }
     let known = || {
@@ -55,14 +57,13 @@ fn partition(text: &str) -> Result<PartitionId, String> {
         Some(PartitionId { stream, index: index.parse().ok()? })
     };
     let forms = || Stream::ALL.map(|stream| format!("{}/NUMBER", stream.name())).join(" or ");
-    known().ok_or_else(|| format!("write {}", forms()))
+    known().ok_or_else(|| format!("expected {}", forms()))
 }
 
-/// # Errors
-/// If a node runs on the directory, there is no such partition, or its files cannot be read or written.
+/// Runs the command. Fails if the node is running, the partition does not exist, or its files are inaccessible.
 pub(crate) async fn run(command: LogCommand) -> anyhow::Result<()> {
-    let LogSubcommand::AcceptLoss(asked) = command.command;
-    tokio::task::spawn_blocking(move || asked.run()).await?
+    let LogSubcommand::AcceptLoss(arguments) = command.command;
+    tokio::task::spawn_blocking(move || arguments.run()).await?
 }
 
 impl AcceptLossArguments {
@@ -81,11 +82,11 @@ fn repair(store: &Store, id: PartitionId, accept: bool) -> anyhow::Result<()> {
         println!("Partition {id}: every entry is readable ({} events); nothing is lost.", found.kept_events);
         return Ok(());
     }
-    print!("{}", told(id, &found));
+    print!("{}", format_report(id, &found));
     if let Some(members) = &found.members {
         bail!(
-            "nothing was changed: partition {id} has had other replicas ({members}), which hold what is lost here. \
-             Remove this replica and place a new one on this node, which is filled from the others"
+            "nothing was changed: partition {id} has had other replicas ({members}), which hold the lost \
+                 data. Remove this replica and add a new one on this node, which copies the data from the others"
         );
     }
     if !accept {
@@ -95,19 +96,22 @@ fn repair(store: &Store, id: PartitionId, accept: bool) -> anyhow::Result<()> {
     accept_loss(store, id).context("nothing was deleted; run the command again")?;
     let left = survey_damage(store, id)?;
     if !left.is_empty() {
-        bail!("{}it is still damaged; restore the data directory from a backup", told(id, &left));
+        bail!(
+            "{}the partition is still damaged; restore the data directory from a backup",
+            format_report(id, &left)
+        );
     }
     println!("Done. The damaged files are kept in {}. Start the node again.", found.quarantine.display());
     Ok(())
 }
 
-/// Lost and remaining events, a line each.
-fn told(id: PartitionId, report: &DamageReport) -> String {
+/// Formats the report with one line for each loss and one for the remaining events.
+fn format_report(id: PartitionId, report: &DamageReport) -> String {
     let mut lines = vec![format!("Partition {id}:")];
     for DamagedRange { path, byte, detail, offsets } in &report.ranges {
         let events = offsets.end - offsets.start;
         let which = match events {
-            0 => "no events, only progress of deliveries".to_owned(),
+            0 => "no events, only delivery progress".to_owned(),
             1 => format!("1 event, at offset {}", offsets.start),
             _ => format!("{events} events, at offsets {} to {}", offsets.start, offsets.end - 1),
         };
@@ -115,13 +119,15 @@ fn told(id: PartitionId, report: &DamageReport) -> String {
     }
     if let Some(why) = &report.state_loss {
         lines.push(format!(
-            "  lost: which subscriptions are attached, and their progress and counts ({why}); they begin at the next \
-             event"
+            "  lost: the attached subscriptions, with their progress and counts ({why}); they resume at the \
+                 next event"
         ));
     }
     if report.ranges.is_empty() && report.state_loss.is_none() {
         lines.push(
-            "  lost: no more events, but the files do not fit together until this is finished".to_owned(),
+            "  lost: no further events, but the files are inconsistent until the interrupted repair is \
+                 completed"
+                .to_owned(),
         );
     }
     lines.push(format!(
@@ -137,18 +143,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partitions_are_named_as_in_messages_and_the_catalog_is_refused() {
+    fn partition_names_parse_and_catalog_is_rejected() {
         for id in [PartitionId::events(0), PartitionId::events(11), PartitionId::dead_letters(0)] {
             assert_eq!(partition(&id.to_string()), Ok(id));
         }
         assert!(partition("catalog").unwrap_err().contains("backup"));
-        for wrong in ["events", "events/", "events/x", "letters/0", "events/70000"] {
-            assert!(partition(wrong).unwrap_err().contains("events/NUMBER"), "{wrong}");
+        for invalid in ["events", "events/", "events/x", "letters/0", "events/70000"] {
+            assert!(partition(invalid).unwrap_err().contains("events/NUMBER"), "{invalid}");
         }
     }
 
     #[test]
-    fn what_is_lost_is_told_with_file_place_and_offsets() {
+    fn report_lists_file_byte_and_offsets_of_each_loss() {
         let lost =
             |offsets| DamagedRange { path: "/d/1.seg".into(), byte: 64, detail: "bad".into(), offsets };
         let report = DamageReport {
@@ -160,7 +166,7 @@ mod tests {
             quarantine: "/d/quarantine/events-0".into(),
             members: None,
         };
-        let told = told(PartitionId::events(0), &report);
+        let text = format_report(PartitionId::events(0), &report);
         for words in [
             "Partition events/0:",
             "lost: 4 events, at offsets 5 to 8 (/d/1.seg is damaged at byte 64: bad)",
@@ -169,13 +175,13 @@ mod tests {
             "their progress and counts (gone)",
             "kept: 7 events; the next one gets offset 12\n",
         ] {
-            assert!(told.contains(words), "{words:?} in {told}");
+            assert!(text.contains(words), "{words:?} in {text}");
         }
-        assert!(!told.contains("fit together"), "{told}");
+        assert!(!text.contains("inconsistent"), "{text}");
     }
 
     #[test]
-    fn a_repair_that_was_interrupted_is_told_and_goes_on() {
+    fn interrupted_repair_is_reported() {
         let report = DamageReport {
             ranges: Vec::new(),
             state_loss: None,
@@ -186,7 +192,7 @@ mod tests {
             members: None,
         };
         assert!(!report.is_empty());
-        let told = told(PartitionId::events(0), &report);
-        assert!(told.contains("lost: no more events, but the files do not fit together"), "{told}");
+        let text = format_report(PartitionId::events(0), &report);
+        assert!(text.contains("lost: no further events, but the files are inconsistent"), "{text}");
     }
 }

@@ -1,5 +1,6 @@
-//! `fanfare account`: the tenants. Operators make them by their key. Who has lost the last such key gets another through the
-//! data directory of a node, which is the proof of being an operator.
+//! `fanfare account`, including the subcommands that use a node's data directory instead of an API key.
+//!
+//! Access to the data directory is treated as proof of being an operator.
 
 use std::{fs, path::PathBuf};
 
@@ -10,52 +11,49 @@ use crate::{
     config::load::configuration,
     data_directory::{
         self, first_key,
-        operator_key::{self, MadeKey},
+        operator_key::{self, CreatedKey},
     },
     process::terminal,
 };
 
-/// Account commands of an operator.
+/// Manage accounts
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum AccountSubcommand {
     #[command(flatten)]
     Client(fanfare_cli::AccountCommand),
-    /// Print the key of the first account, which this node has made and keeps in its data directory
+    /// Print the first account's API key from the node's data directory
     FirstKey(FirstKeyCommand),
-    /// Make an operator key if the last one is lost, through the data directory of a node that runs
+    /// Create an operator key through a running node's data directory, if all operator keys are lost
     OperatorKey(OperatorKeyCommand),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct FirstKeyCommand {
-    /// Remove the key from the data directory once it is printed. Keep it: there is no other copy.
+    /// Delete the key file after printing the key. Store the key safely, because there is no other copy
     #[arg(long)]
     remove: bool,
-    /// Configuration file (TOML) of the node.
+    /// Path to the node's configuration file (TOML)
     #[arg(long, env = "FANFARE_CONFIG")]
     config: Option<PathBuf>,
-    /// Overrides node.data_dir.
+    /// Data directory (overrides node.data_dir)
     #[arg(long)]
     data_dir: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct OperatorKeyCommand {
-    /// Name of the account that gets the key [default: the oldest one]
+    /// Account to create the key in [default: the oldest account]
     #[arg(long, value_name = "NAME")]
     account: Option<String>,
-    /// Configuration file (TOML) of the node.
+    /// Path to the node's configuration file (TOML)
     #[arg(long, env = "FANFARE_CONFIG")]
     config: Option<PathBuf>,
-    /// Overrides node.data_dir.
+    /// Data directory (overrides node.data_dir)
     #[arg(long)]
     data_dir: Option<PathBuf>,
 }
 
-/// Prints the key that the founding has left in the data directory. The node may be running.
-///
-/// # Errors
-/// If the configuration is wrong, the file is not there, or it cannot be removed.
+/// Prints the key that initialization saved in the data directory. The node may be running.
 pub(crate) fn print_first_key(command: FirstKeyCommand, format: Format) -> anyhow::Result<()> {
     let config = configuration(command.config.as_deref(), command.data_dir, None)?;
     let file = config.node.data_dir.join(first_key::FILE);
@@ -66,32 +64,29 @@ pub(crate) fn print_first_key(command: FirstKeyCommand, format: Format) -> anyho
     };
     terminal::print(&line)?;
     if command.remove {
-        fs::remove_file(&file).with_context(|| format!("remove {}", file.display()))?;
+        fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))?;
     }
     Ok(())
 }
 
-/// Makes an operator key and prints it, once.
-///
-/// # Errors
-/// If the configuration is wrong, there is no data directory, or the node does not answer or refuses.
-pub(crate) async fn make_operator_key(command: OperatorKeyCommand, format: Format) -> anyhow::Result<()> {
+/// Asks the running node to create an operator key, and prints the key.
+pub(crate) async fn create_operator_key(command: OperatorKeyCommand, format: Format) -> anyhow::Result<()> {
     let OperatorKeyCommand { account, config, data_dir } = command;
     let config = configuration(config.as_deref(), data_dir, None)?;
     let directory = &config.node.data_dir;
     data_directory::check_owner(directory)?;
-    let made = operator_key::ask(directory, account).await?;
-    let MadeKey { account, id, key } = &made;
+    let created = operator_key::request_key(directory, account).await?;
+    let CreatedKey { account, id, key } = &created;
     match format {
         Format::Table => {
             terminal::print(&format!("account  {account}\nid       {id}\nkey      {key}"))?;
             terminal::say(&format!(
-                "keep the key: it is not shown again\nif another operator key was stolen: `fanfare key list --account \
-                 {account}` and `fanfare key revoke ID`"
+                "Store this key now. It will not be shown again.\nIf another operator key was compromised, \
+                     find it with `fanfare key list --account {account}` and run `fanfare key revoke ID`."
             ));
         }
         Format::Json => {
-            terminal::print(&serde_json::to_string(&made)?)?;
+            terminal::print(&serde_json::to_string(&created)?)?;
         }
     }
     Ok(())
@@ -102,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_key_is_printed_until_it_is_removed() {
+    fn first_key_is_printed_until_removed() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join(first_key::FILE);
         fs::write(&file, "fanfare_sk_first\n").unwrap();

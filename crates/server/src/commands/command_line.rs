@@ -6,7 +6,7 @@ use clap::{Arg, Args, Command, CommandFactory, FromArgMatches, error::ErrorKind,
 
 use crate::{Arguments, commands::examples};
 
-/// The arguments of this process; the exit code, if there is nothing to run.
+/// Parses the process arguments. After printing help or a usage error, returns the exit code instead.
 pub(crate) fn parse() -> Result<Arguments, ExitCode> {
     let line: Vec<OsString> = env::args_os().collect();
     parse_line(&line).map_err(|error| fanfare_cli::answer_usage(&error, &line))
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_is_consistent_beside_the_others() {
+    fn command_definitions_are_valid() {
         command().debug_assert();
     }
 
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_clients_are_refused_where_they_mean_nothing() {
+    fn client_options_are_rejected_by_commands_that_do_not_use_them() {
         let parse = |line: &str| parse_line(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
         for line in [
             "fanfare --addr http://h:1 serve",

@@ -1,12 +1,12 @@
-//! The examples in the help of each command. `examples.txt` has one command line for each, in the order in which they are shown.
+//! Adds examples to the help text. `examples.txt` holds one command line per example, in display order.
 
 use clap::Command;
 
 const EXAMPLES: &str = include_str!("examples.txt");
 
-/// The program's command line, with examples below each command that does something.
-pub(crate) fn added_to(program: Command) -> Command {
-    below(program, "")
+/// Appends the matching examples to the help of every leaf command.
+pub(crate) fn added_to(root: Command) -> Command {
+    below(root, "")
 }
 
 fn below(command: Command, parents: &str) -> Command {
@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn each_command_has_an_example_and_each_example_is_understood() {
+    fn every_command_has_an_example_that_parses() {
         assert_eq!(without_example(&added_to(Arguments::command())), [""; 0]);
         for line in EXAMPLES.lines() {
             let words = line.split(' ').take_while(|word| !["<", ">", "#"].contains(word));

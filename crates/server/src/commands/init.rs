@@ -1,4 +1,4 @@
-//! `fanfare init`: founds a single node in an empty directory, with an account and its first key.
+//! `fanfare init`, which initializes a single-node deployment with its first account and API key.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -17,49 +17,48 @@ use crate::{
     process::terminal,
 };
 
-/// Found a single node: its data directory, its identity, its first account and key
+/// Initialize a single-node deployment and create its first account and API key
 ///
-/// The directory must be missing or empty. A founding that was interrupted is brought to its end by a repeat. The key is
-/// printed, and kept in the file first-key of the data directory, which can be removed once the key is safe elsewhere.
+/// The data directory must be empty or must not exist. If initialization is interrupted, run the command again to
+/// complete it. The key is printed and also saved as first-key in the data directory. Delete that file once you have
+/// stored the key elsewhere.
 #[derive(Debug, clap::Args)]
 pub(crate) struct InitCommand {
-    /// Configuration file (TOML) of the node.
+    /// Path to the node's configuration file (TOML)
     #[arg(long, env = "FANFARE_CONFIG")]
     config: Option<PathBuf>,
-    /// Overrides node.data_dir.
+    /// Data directory (overrides node.data_dir)
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Name of the first account.
+    /// Name of the first account
     #[arg(long, default_value = "default")]
     account: String,
-    /// For programs that run this before each start: succeed if the node is founded already, and print no key.
+    /// Do not print the key, and succeed if the node is already initialized. Use this in startup scripts
     #[arg(long)]
     unattended: bool,
 }
 
-/// A founded node's first account.
-struct Founded {
+/// The first account and its key.
+struct FirstAccount {
     account: Arc<Account>,
     key: Secret,
 }
 
-/// Runs the command to its end.
-///
-/// # Errors
-/// If the configuration is wrong, the directory is not empty, or it cannot be written.
+/// Runs the command. Fails if the configuration is invalid, or the directory is not empty or not writable.
 pub(crate) async fn run(command: InitCommand, format: Format) -> anyhow::Result<()> {
     let config = configuration(command.config.as_deref(), command.data_dir, None)?;
     anyhow::ensure!(
         config.cluster.initial_peers.is_empty(),
-        "cluster.initial_peers names the first nodes of a cluster: start `fanfare serve` on each of them, which founds it"
+        "`fanfare init` is for single-node deployments, but cluster.initial_peers is set. To bootstrap a \
+             cluster, run `fanfare serve` on each initial member"
     );
     private_files::restrict_umask();
     if command.unattended {
-        return found_unattended(&config, &command.account).await;
+        return initialize_unattended(&config, &command.account).await;
     }
-    let founded = found(&config, &command.account).await?;
-    let (directory, account) = (config.node.data_dir.display().to_string(), founded.account.id.to_string());
-    let key = founded.key.expose();
+    let created = initialize(&config, &command.account).await?;
+    let (directory, account) = (config.node.data_dir.display().to_string(), created.account.id.to_string());
+    let key = created.key.expose();
     match format {
         Format::Table => {
             terminal::print(&format!(
@@ -67,7 +66,8 @@ pub(crate) async fn run(command: InitCommand, format: Format) -> anyhow::Result<
             ))?;
             let file = first_key::FILE;
             terminal::say(&format!(
-                "the key is kept in {directory}/{file} too\nnext: fanfare serve, with the same configuration"
+                "The key is also saved in {directory}/{file}.\nNext, run `fanfare serve` with the same \
+                     configuration."
             ));
         }
         Format::Json => {
@@ -78,50 +78,50 @@ pub(crate) async fn run(command: InitCommand, format: Format) -> anyhow::Result<
     Ok(())
 }
 
-/// Leaves a node that is founded as it is.
-async fn found_unattended(config: &Config, name: &str) -> anyhow::Result<()> {
+/// Initializes the node unless it is already initialized.
+async fn initialize_unattended(config: &Config, name: &str) -> anyhow::Result<()> {
     let directory = config.node.data_dir.display();
-    let done = match found_once(config, name).await? {
-        Some(_) => format!("founded a node in {directory}; `fanfare account first-key` there prints its key"),
-        None => format!("{directory} has a node already"),
+    let done = match initialize_once(config, name).await? {
+        Some(_) => format!("initialized {directory}; run `fanfare account first-key` to print the API key"),
+        None => format!("{directory} is already initialized"),
     };
     terminal::say(&done);
     Ok(())
 }
 
-async fn found(config: &Config, name: &str) -> anyhow::Result<Founded> {
+async fn initialize(config: &Config, name: &str) -> anyhow::Result<FirstAccount> {
     let directory = &config.node.data_dir;
     let known = data_directory::contents(directory)? == Contents::Node;
-    found_once(config, name).await?.with_context(|| {
-        let is = if known { "is a node's directory already" } else { "was founded meanwhile" };
-        format!("{} {is}: nothing was changed; start the node with `fanfare serve`", directory.display())
+    initialize_once(config, name).await?.with_context(|| {
+        let is = if known { "is already initialized" } else { "was just initialized by another process" };
+        format!("{} {is}, so nothing was changed. Start the node with `fanfare serve`", directory.display())
     })
 }
 
-/// None if the directory has a node with an account already.
-async fn found_once(config: &Config, name: &str) -> anyhow::Result<Option<Founded>> {
+/// Returns `None` if the directory is already initialized and has an account.
+async fn initialize_once(config: &Config, name: &str) -> anyhow::Result<Option<FirstAccount>> {
     data_directory::check_not_foreign(&config.node.data_dir)?;
     let store = store::open(config)?;
-    let founded = first_account(config, name, &store).await;
+    let created = first_account(config, name, &store).await;
     tokio::task::spawn_blocking(move || store.close()).await?;
-    founded
+    created
 }
 
-/// None if there is an account already.
-async fn first_account(config: &Config, name: &str, store: &Store) -> anyhow::Result<Option<Founded>> {
+/// Creates the first account. Returns `None` if an account already exists.
+async fn first_account(config: &Config, name: &str, store: &Store) -> anyhow::Result<Option<FirstAccount>> {
     let host = Host::without_peers(store.clone(), Environment::system());
     let catalog = open_catalog(&host, config.view_storage(), config.catalog_options(Vec::new())?).await?;
-    let founded = async {
+    let created = async {
         if !catalog.view().accounts.is_empty() {
             return Ok(None);
         }
         let file = config.node.data_dir.join(first_key::FILE);
-        let founded = first_key::ensure(&catalog, name, &file).await?;
-        Ok(founded.map(|(account, key)| Founded { account, key }))
+        let created = first_key::ensure(&catalog, name, &file).await?;
+        Ok(created.map(|(account, key)| FirstAccount { account, key }))
     };
-    let founded = founded.await;
+    let created = created.await;
     catalog.shutdown().await;
-    founded
+    created
 }
 
 #[cfg(test)]
@@ -137,40 +137,42 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_is_founded_once_and_its_key_is_good() {
+    async fn init_runs_once_and_creates_a_valid_key() {
         let folder = tempfile::tempdir().unwrap();
         let config = config(folder.path());
-        assert!(found(&config, "a name with blanks ").await.is_err(), "the account's name is checked");
-        // The failure left a directory without an account, which the next founding brings to its end.
-        let founded = found(&config, "acme").await.unwrap();
+        assert!(initialize(&config, "a name with blanks ").await.is_err(), "the account name is validated");
+        // The failure left a directory without an account. The next run completes the initialization.
+        let created = initialize(&config, "acme").await.unwrap();
         let kept = first_key::read(&config.node.data_dir.join(first_key::FILE)).unwrap();
-        assert_eq!(kept.expose(), founded.key.expose());
+        assert_eq!(kept.expose(), created.key.expose());
 
-        let again = found(&config, "acme").await.map(drop).unwrap_err().to_string();
+        let again = initialize(&config, "acme").await.map(drop).unwrap_err().to_string();
         assert!(again.contains("already") && again.contains("fanfare serve"), "{again}");
-        found_unattended(&config, "acme").await.expect("a founded node is no failure of a program");
+        initialize_unattended(&config, "acme")
+            .await
+            .expect("unattended init succeeds on an initialized node");
         let now = first_key::read(&config.node.data_dir.join(first_key::FILE)).unwrap();
-        assert_eq!(now.expose(), kept.expose(), "the key stays");
+        assert_eq!(now.expose(), kept.expose(), "the key is unchanged");
 
         let store = store::open(&config).unwrap();
         let host = Host::without_peers(store.clone(), Environment::system());
         let catalog = open_catalog(&host, config.view_storage(), config.catalog_options(Vec::new()).unwrap())
             .await
             .unwrap();
-        let tenant = catalog.authenticate(founded.key.expose()).expect("the key is known");
-        assert_eq!(tenant.account(), founded.account.id);
+        let tenant = catalog.authenticate(created.key.expose()).expect("the key is valid");
+        assert_eq!(tenant.account(), created.account.id);
         catalog.shutdown().await;
         tokio::task::spawn_blocking(move || store.close()).await.unwrap();
     }
 
     #[tokio::test]
-    async fn files_of_others_are_left_alone() {
+    async fn init_rejects_directory_with_unrelated_files() {
         let folder = tempfile::tempdir().unwrap();
         let config = config(folder.path());
         fs::create_dir(&config.node.data_dir).unwrap();
         fs::write(config.node.data_dir.join("thesis.txt"), "mine").unwrap();
-        let refused = found(&config, "acme").await.map(drop).unwrap_err().to_string();
-        assert!(refused.contains("thesis.txt"), "{refused}");
+        let error = initialize(&config, "acme").await.map(drop).unwrap_err().to_string();
+        assert!(error.contains("thesis.txt"), "{error}");
         assert_eq!(fs::read_dir(&config.node.data_dir).unwrap().count(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! `fanfare serve`: a node from its configuration.
+//! `fanfare serve`, which runs a node from its configuration.
 
 use std::{
     net::SocketAddr,
@@ -13,34 +13,31 @@ use crate::{
     server::{Server, certificate},
 };
 
-/// Starts the node that `fanfare init` founded.
+/// Run a node
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServeCommand {
-    /// Configuration file (TOML); see deploy/config.example.toml for every key.
+    /// Path to the configuration file (TOML). deploy/config.example.toml describes every setting
     #[arg(long, env = "FANFARE_CONFIG")]
     config: Option<PathBuf>,
-    /// Overrides node.data_dir.
+    /// Data directory (overrides node.data_dir)
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Overrides listen.grpc.
+    /// Address of the public API (overrides listen.grpc)
     #[arg(long)]
     listen: Option<SocketAddr>,
-    /// Deliver nothing: events are held, and publishing, reading and control work.
+    /// Start with delivery paused. Events are queued, and the rest of the API works normally
     #[arg(long)]
     paused: bool,
-    /// Deliver from a data directory that is a copy or was restored. Needed once, when no other node has the data any more:
-    /// two that deliver send everything twice.
+    /// Enable delivery from a copied or restored data directory. Pass this once, and only if the original node no
+    /// longer runs. Otherwise both nodes deliver every event
     #[arg(long, conflicts_with = "paused")]
     accept_copy: bool,
-    /// Read and check the configuration, print it with all defaults, and stop.
+    /// Validate the configuration, print it with defaults filled in, and exit
     #[arg(long)]
     check: bool,
 }
 
-/// Runs until SIGINT or SIGTERM, then stops in order. SIGHUP reloads the certificate.
-///
-/// # Errors
-/// If the configuration is wrong, no node was founded in the directory, or it cannot start.
+/// Runs the node until SIGINT or SIGTERM, then shuts it down gracefully. SIGHUP reloads the certificate.
 pub(crate) async fn run(command: ServeCommand) -> anyhow::Result<()> {
     let config = configuration(command.config.as_deref(), command.data_dir, command.listen)?;
     let egress = config.egress_policy()?;
@@ -59,22 +56,23 @@ pub(crate) async fn run(command: ServeCommand) -> anyhow::Result<()> {
     telemetry::install(&config.telemetry)?;
     if config.node.encryption_keys()?.is_empty() {
         tracing::warn!(
-            "no key of encryption is given: secrets of sinks and auth tokens are on disk in clear; set node.encryption_keys_file"
+            "no encryption key is configured, so sink secrets and auth tokens are stored unencrypted; set \
+                 node.encryption_keys_file"
         );
     }
     let founders = config.cluster.founders()?;
     if founders.is_none() {
-        data_directory::check_founded(&config)?;
+        data_directory::check_initialized(&config)?;
     }
     let data_dir = config.node.data_dir.clone();
-    // Before the recovery, which may be long: whoever runs the process sees that it lives.
+    // Open the admin port first, so that the liveness probe passes during a long recovery.
     let admin = AdminPort::open(config.listen.admin.0).await?;
     let node = Server::start_as(config, egress, start).await?;
     admin.observe(node.vitals.clone());
     admin.measure(node.metrics.clone());
     if let Some(founders) = founders {
         if founders.number() == Some(1) {
-            make_first_key(&node, &data_dir).await?;
+            create_first_key(&node, &data_dir).await?;
         }
     } else if let Err(incomplete) =
         data_directory::check_complete(&data_dir, node.catalog.view().accounts.len())
@@ -94,13 +92,14 @@ pub(crate) async fn run(command: ServeCommand) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The first account of a cluster, and its key.
-async fn make_first_key(node: &Server, data_dir: &Path) -> anyhow::Result<()> {
+/// Creates the cluster's first account and its key, unless an account exists.
+async fn create_first_key(node: &Server, data_dir: &Path) -> anyhow::Result<()> {
     let file = data_dir.join(first_key::FILE);
     if first_key::ensure(&node.catalog, "default", &file).await?.is_some() {
         tracing::info!(
             file = %file.display(),
-            "made the first account and its operator key, which is in the file: keep it elsewhere and remove the file"
+            "created the first account and saved its operator key to a file; store the key elsewhere and \
+                 delete the file"
         );
     }
     Ok(())

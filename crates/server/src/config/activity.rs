@@ -1,4 +1,4 @@
-//! The logs that accounts read: attempts, errors, audit.
+//! Settings for the delivery, error and audit logs.
 
 use fanfare_activity::AttemptBudget;
 use serde::{Deserialize, Serialize};
@@ -8,15 +8,16 @@ use super::units::{ByteSize, Span};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ActivityConfig {
-    /// Age at which attempts leave the delivery log.
+    /// How long attempts stay in the delivery log.
     pub(crate) attempt_retention: Span,
-    /// Size of the delivery log; beyond it the oldest attempts leave.
+    /// The size of the delivery log at which the oldest attempts are deleted.
     pub(crate) attempt_retention_bytes: ByteSize,
-    /// Bytes that one account may add to it within its retention; 0 turns the delivery log off.
+    /// The bytes that one account can add to the delivery log per retention period. 0 disables the log.
     pub(crate) account_attempt_bytes: ByteSize,
-    /// Age at which errors and audit records leave their logs.
+    /// How long errors and audit records are kept.
     pub(crate) retention: Span,
-    /// Size of each of these two logs, of which an account has a sixteenth at most. Nothing leaves them early.
+    /// The maximum size of the error log and of the audit log. One account can use a sixteenth. Records are never
+    /// deleted early.
     pub(crate) retention_bytes: ByteSize,
 }
 

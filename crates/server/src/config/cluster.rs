@@ -1,4 +1,4 @@
-//! The cluster that the node belongs to.
+//! Cluster settings.
 
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -8,17 +8,17 @@ use serde::{Deserialize, Serialize};
 
 use super::{error::ConfigError, units::ByteSize};
 
-/// Without `initial_peers` the node is alone.
+/// If `initial_peers` is empty, the node runs as a single-node deployment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ClusterConfig {
-    /// Addresses of the peer ports of the cluster's first nodes, this one among them; the same list at each.
+    /// The peer addresses of the initial members, including this node. The list must be the same on every node.
     pub(crate) initial_peers: Vec<String>,
-    /// This node's address in the list.
+    /// This node's address in `initial_peers`.
     pub(crate) address: String,
-    /// Allow `listen.peers` on an address other than loopback without TLS.
+    /// Allows `listen.peers` to use a non-loopback address without TLS.
     pub(crate) allow_plaintext: bool,
-    /// Bytes a second that this node sends to new replicas, beyond new events.
+    /// The bytes per second that this node sends to new replicas, in addition to new events.
     pub(crate) catch_up_bytes: ByteSize,
     pub(crate) tls: PeerTlsConfig,
 }
@@ -35,16 +35,16 @@ impl Default for ClusterConfig {
     }
 }
 
-/// TLS between nodes, which know each other by certificates of one authority.
+/// Mutual TLS between nodes, which authenticate with certificates from a common CA.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct PeerTlsConfig {
     pub(crate) mode: PeerTlsMode,
-    /// PEM file: the node's certificate, then those between it and its authority.
+    /// The PEM file with the node's certificate, followed by any intermediate certificates.
     pub(crate) certificate: PathBuf,
-    /// PEM file of the certificate's private key.
+    /// The PEM file with the private key.
     pub(crate) private_key: PathBuf,
-    /// PEM file of the authorities that sign the nodes' certificates.
+    /// The PEM file with the CA certificates that sign node certificates.
     pub(crate) authorities: PathBuf,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct PeerTlsConfig {
 pub(crate) enum PeerTlsMode {
     #[default]
     Off,
-    /// With TLS where the peer has it: for the change from one to the other, node by node.
+    /// Uses TLS if the peer supports it. This allows enabling or disabling TLS one node at a time.
     Permissive,
     Strict,
 }
@@ -66,7 +66,7 @@ impl PeerTlsConfig {
 }
 
 impl ClusterConfig {
-    /// The cluster's first nodes; none of a node that is alone.
+    /// Returns the initial members, or `None` in a single-node deployment.
     pub(crate) fn founders(&self) -> Result<Option<Founders>, FoundersError> {
         if self.initial_peers.is_empty() {
             return Ok(None);
@@ -77,16 +77,16 @@ impl ClusterConfig {
     /// Validates this section. `listen_peers` is the value of `listen.peers`.
     pub(super) fn check(&self, listen_peers: SocketAddr) -> Result<(), ConfigError> {
         let Self { initial_peers, address, allow_plaintext, catch_up_bytes, tls } = self;
-        let refuse = |key, value: String, problem| Err(ConfigError::Value { key, value, problem });
+        let reject = |key, value: String, problem| Err(ConfigError::Value { key, value, problem });
         if *catch_up_bytes < ByteSize::mib(1) {
-            return refuse("cluster.catch_up_bytes", catch_up_bytes.to_string(), "must be at least 1MiB");
+            return reject("cluster.catch_up_bytes", catch_up_bytes.to_string(), "must be at least 1MiB");
         }
         for peer in initial_peers {
             let port = peer.rsplit_once(':').and_then(|(host, port)| {
                 port.parse::<u16>().ok().filter(|port| *port > 0 && !host.is_empty())
             });
             if port.is_none() {
-                return refuse("cluster.initial_peers", peer.clone(), "must be written HOST:PORT");
+                return reject("cluster.initial_peers", peer.clone(), "must have the form HOST:PORT");
             }
         }
         if let Err(error) = self.founders() {
@@ -95,13 +95,14 @@ impl ClusterConfig {
         }
         if initial_peers.is_empty() && !address.is_empty() {
             let problem = "has no effect without cluster.initial_peers: list this node and its peers there";
-            return refuse("cluster.address", address.clone(), problem);
+            return reject("cluster.address", address.clone(), problem);
         }
         let is_open = tls.mode != PeerTlsMode::Strict && !listen_peers.ip().is_loopback();
         if !initial_peers.is_empty() && is_open && !allow_plaintext {
-            let problem = "events and secrets could cross the network in clear: set cluster.tls.mode = \"strict\" with \
-                           certificates of one authority, or cluster.allow_plaintext = true in a network of their own";
-            return refuse("listen.peers", listen_peers.to_string(), problem);
+            let problem = "events and secrets could cross the network unencrypted. Set cluster.tls.mode = \"strict\" \
+                and use certificates from a common CA, or set cluster.allow_plaintext = true if the network is \
+                 private";
+            return reject("listen.peers", listen_peers.to_string(), problem);
         }
         Ok(())
     }

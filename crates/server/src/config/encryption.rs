@@ -1,4 +1,4 @@
-//! The keys that encrypt the catalog. They are no part of the configuration, which `serve --check` prints.
+//! Loads the catalog's encryption keys. They are kept out of the configuration because `serve --check` prints it.
 
 use std::{env, fs, path::Path};
 
@@ -6,17 +6,17 @@ use fanfare_catalog::EncryptionKeys;
 
 use super::error::ConfigError;
 
-/// Holds the lines of the file, separated by commas.
+/// An alternative to the key file, with commas in place of line breaks.
 const VARIABLE: &str = "FANFARE_ENCRYPTION_KEYS";
 
-/// The keys of `file`, or of the variable if the path is empty.
+/// Reads the keys from `file`, or from the environment variable if the path is empty.
 pub(super) fn keys(file: &Path) -> Result<EncryptionKeys, ConfigError> {
     let setting = format!("node.encryption_keys_file = {}", file.display());
     let (origin, text) = match (env::var_os(VARIABLE), file.as_os_str().is_empty()) {
         (None, true) => return Ok(EncryptionKeys::default()),
         (None, false) => (setting, fs::read_to_string(file).map_err(|error| error.to_string())),
         (Some(keys), true) => (VARIABLE.to_owned(), Ok(keys.to_string_lossy().replace(',', "\n"))),
-        (Some(_), false) => (setting, Err(format!("{VARIABLE} is set, too: give one of them"))),
+        (Some(_), false) => (setting, Err(format!("{VARIABLE} is also set; use only one of them"))),
     };
     text.and_then(|text| EncryptionKeys::parse(&text).map_err(|error| error.to_string()))
         .map_err(|problem| ConfigError::Parse { origin, problem })

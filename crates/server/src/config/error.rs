@@ -3,7 +3,7 @@
 /// The reason why a configuration is rejected. The message names the key and the remedy.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
-    #[error("read the configuration file {path}")]
+    #[error("cannot read the configuration file {path}")]
     Read {
         path: String,
         #[source]

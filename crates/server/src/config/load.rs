@@ -1,4 +1,4 @@
-//! From text to a checked configuration. The only place that reads the environment for it.
+//! Parses and validates the configuration, including overrides from the environment.
 
 use std::{
     fs,
@@ -29,10 +29,10 @@ pub(crate) fn configuration(
     load(file, std::env::vars().chain(overrides.into_iter().flatten()))
 }
 
-/// Reads defaults, then `file`, then the `FANFARE_SECTION__KEY` pairs of `environment`.
+/// Applies `file` and then the `FANFARE_SECTION__KEY` variables in `environment` to the defaults.
 ///
 /// # Errors
-/// On an unreadable file, an unknown key, a value of the wrong form, or values that contradict each other.
+/// If the file is unreadable, a key is unknown, a value is malformed, or values contradict each other.
 pub(super) fn load(
     file: Option<&Path>,
     environment: impl Iterator<Item = (String, String)>,
@@ -60,7 +60,7 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
         let line = error.span().map_or(1, |span| text[..span.start].matches('\n').count() + 1);
         format!("{}:{line}", path.display())
     };
-    // Parsed into the types first only for the line number of what is wrong.
+    // Parse into `Config` first, only so that errors have a line number.
     toml::from_str::<Config>(&text).map_err(|error| ConfigError::Parse {
         origin: at(&error),
         problem: with_suggestion(error.message()),
@@ -69,7 +69,7 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
         .map_err(|error| ConfigError::Parse { origin: at(&error), problem: error.message().to_owned() })
 }
 
-/// Sets the value at `path`, whose parts are sections and at last a key.
+/// Sets the value at `path`, which consists of section names and a key, separated by `__`.
 fn overlay(table: &mut Table, name: &str, path: &str, value: &str) -> Result<(), ConfigError> {
     let (mut table, mut rest) = (table, path);
     while let Some((section, inner)) = rest.split_once("__") {
@@ -80,14 +80,14 @@ fn overlay(table: &mut Table, name: &str, path: &str, value: &str) -> Result<(),
         };
         (table, rest) = (entry, inner);
     }
-    // `12` and `true` are TOML as they stand; `4h` is not and means the text.
+    // Values such as `12` and `true` are valid TOML. Anything else, such as `4h`, is treated as a string.
     let parsed = toml::from_str::<Table>(&format!("value = {value}")).ok();
     let value = parsed.and_then(|mut table| table.remove("value")).unwrap_or_else(|| value.into());
     table.insert(rest.to_owned(), value);
     Ok(())
 }
 
-/// Adds the nearest known key to serde's message about an unknown one.
+/// Adds the closest known key to serde's error about an unknown key.
 fn with_suggestion(message: &str) -> String {
     let mut quoted = message.split('`').skip(1).step_by(2);
     match quoted.next() {
@@ -109,31 +109,35 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     check_listen(config)?;
     config.cluster.check(config.listen.peers)?;
     if !(1..=1024).contains(&config.publish.partitions) {
-        return refuse("publish.partitions", config.publish.partitions.to_string(), "must be 1 to 1024");
+        return reject(
+            "publish.partitions",
+            config.publish.partitions.to_string(),
+            "must be between 1 and 1024",
+        );
     }
     if !(1 << 20..=1 << 30).contains(&config.storage.segment_bytes.0) {
-        return refuse(
+        return reject(
             "storage.segment_bytes",
             config.storage.segment_bytes.to_string(),
-            "must be 1MiB to 1GiB",
+            "must be between 1MiB and 1GiB",
         );
     }
     if config.limits.event_bytes_max > config.limits.request_bytes_max {
-        return refuse(
+        return reject(
             "limits.event_bytes_max",
             config.limits.event_bytes_max.to_string(),
             "must not exceed limits.request_bytes_max",
         );
     }
     if config.limits.request_bytes_max > config.publish.queue_bytes_max {
-        return refuse(
+        return reject(
             "publish.queue_bytes_max",
             config.publish.queue_bytes_max.to_string(),
-            "must hold a request: at least limits.request_bytes_max",
+            "must be at least limits.request_bytes_max, so that a whole request fits",
         );
     }
     if config.limits.dead_letter_bytes_max > config.storage.dead_letter_retention_bytes {
-        return refuse(
+        return reject(
             "limits.dead_letter_bytes_max",
             config.limits.dead_letter_bytes_max.to_string(),
             "must not exceed storage.dead_letter_retention_bytes",
@@ -141,7 +145,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     }
     if !(1..=100).contains(&config.limits.retained_percent) {
         let value = config.limits.retained_percent.to_string();
-        return refuse("limits.retained_percent", value, "must be between 1 and 100");
+        return reject("limits.retained_percent", value, "must be between 1 and 100");
     }
     let changes = &config.limits.changes;
     for (key, value) in [
@@ -150,20 +154,21 @@ fn check(config: &Config) -> Result<(), ConfigError> {
         ("limits.changes.running_max", changes.running_max),
     ] {
         if value == 0 {
-            return refuse(key, "0".into(), "must be at least 1");
+            return reject(key, "0".into(), "must be at least 1");
         }
     }
-    // Dead letters leave with whole segments, and their count with up to 16MiB of others.
+    // Dead letters are deleted in whole segments, and their accounted size can lag by up to 16 MiB of other data.
     if config.limits.dead_letter_bytes_max.0 < config.storage.segment_bytes.0 + (32 << 20) {
-        return refuse(
+        return reject(
             "limits.dead_letter_bytes_max",
             config.limits.dead_letter_bytes_max.to_string(),
-            "must be at least storage.segment_bytes and 32MiB: less would never get room again",
+            "must be at least storage.segment_bytes plus 32MiB; with less, an account that reaches the limit \
+                 could never free space",
         );
     }
     check_delivery(config)?;
     if config.activity.retention_bytes.0 < 32 << 20 {
-        return refuse(
+        return reject(
             "activity.retention_bytes",
             config.activity.retention_bytes.to_string(),
             "must be at least 32MiB",
@@ -171,10 +176,14 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     }
     if config.sinks.connections_max < 2 {
         let value = config.sinks.connections_max.to_string();
-        return refuse("sinks.connections_max", value, "must be at least 2: one account has at most a half");
+        return reject(
+            "sinks.connections_max",
+            value,
+            "must be at least 2, because one account can use at most half",
+        );
     }
     if config.sinks.account_connections_max == 0 {
-        return refuse("sinks.account_connections_max", "0".into(), "must be at least 1");
+        return reject("sinks.account_connections_max", "0".into(), "must be at least 1");
     }
     Ok(())
 }
@@ -182,28 +191,36 @@ fn check(config: &Config) -> Result<(), ConfigError> {
 fn check_delivery(config: &Config) -> Result<(), ConfigError> {
     let delivery = &config.delivery;
     if !(1..=DeliveryOptions::WINDOW_EVENTS_MAX).contains(&delivery.window_events) {
-        return refuse("delivery.window_events", delivery.window_events.to_string(), "must be 1 to 4096");
+        return reject(
+            "delivery.window_events",
+            delivery.window_events.to_string(),
+            "must be between 1 and 4096",
+        );
     }
-    // A quarter of it is for single events, of which each has to fit.
+    // A quarter of this memory is reserved for single events, and the largest event must fit in it.
     let sinks = &config.sinks;
     if sinks.account_memory_bytes.0 / 8 < config.limits.event_bytes_max.0 {
         let value = sinks.account_memory_bytes.to_string();
         let problem = "must be at least eight times limits.event_bytes_max";
-        return refuse("sinks.account_memory_bytes", value, problem);
+        return reject("sinks.account_memory_bytes", value, problem);
     }
     if sinks.account_memory_bytes > sinks.memory_bytes {
         let value = sinks.memory_bytes.to_string();
-        return refuse("sinks.memory_bytes", value, "must be at least sinks.account_memory_bytes");
+        return reject("sinks.memory_bytes", value, "must be at least sinks.account_memory_bytes");
     }
     if delivery.sink_concurrency == 0 {
-        return refuse("delivery.sink_concurrency", "0".into(), "must be at least 1");
+        return reject("delivery.sink_concurrency", "0".into(), "must be at least 1");
     }
     if delivery.parked_keys_max > DeliveryOptions::PARKED_KEYS_MAX {
         let value = delivery.parked_keys_max.to_string();
-        return refuse("delivery.parked_keys_max", value, "must not exceed 65536");
+        return reject("delivery.parked_keys_max", value, "must not exceed 65536");
     }
     if !(1.0..=10.0).contains(&delivery.retry_factor) {
-        return refuse("delivery.retry_factor", delivery.retry_factor.to_string(), "must be 1.0 to 10.0");
+        return reject(
+            "delivery.retry_factor",
+            delivery.retry_factor.to_string(),
+            "must be between 1.0 and 10.0",
+        );
     }
     Ok(())
 }
@@ -213,26 +230,28 @@ fn check_listen(config: &Config) -> Result<(), ConfigError> {
     let is_named = |path: &Path| !path.as_os_str().is_empty();
     match (is_named(&listen.tls.certificate), is_named(&listen.tls.private_key)) {
         (true, false) => {
-            return refuse(
+            return reject(
                 "listen.tls.private_key",
                 "\"\"".into(),
-                "must name the key of listen.tls.certificate",
+                "is required when listen.tls.certificate is set",
             );
         }
         (false, true) => {
-            return refuse(
+            return reject(
                 "listen.tls.certificate",
                 "\"\"".into(),
-                "must name the certificate of the private key",
+                "is required when listen.tls.private_key is set",
             );
         }
         _ => {}
     }
     if !listen.grpc.ip().is_loopback() && listen.tls.files().is_none() && !listen.allow_plaintext {
-        return refuse(
+        return reject(
             "listen.grpc",
             listen.grpc.to_string(),
-            "keys would cross the network in clear; set listen.tls.certificate and listen.tls.private_key, listen on 127.0.0.1 behind a TLS proxy, or set listen.allow_plaintext = true",
+            "API keys would cross the network unencrypted. Set listen.tls.certificate and \
+                 listen.tls.private_key, listen on 127.0.0.1 behind a TLS proxy, or set listen.allow_plaintext = \
+                 true",
         );
     }
     let public_url = listen.public_url.parse::<Uri>();
@@ -241,30 +260,30 @@ fn check_listen(config: &Config) -> Result<(), ConfigError> {
     };
     if !listen.public_url.is_empty() && !public_url.is_ok_and(|url| is_base(&url)) {
         let url = format!("{:?}", listen.public_url);
-        return refuse(
+        return reject(
             "listen.public_url",
             url,
-            "must be scheme and host, as in https://events.example.com, or \"\"",
+            "must be empty or a URL without a path, such as https://events.example.com",
         );
     }
     if listen.connections_max == 0 {
-        return refuse("listen.connections_max", "0".into(), "must be at least 1");
+        return reject("listen.connections_max", "0".into(), "must be at least 1");
     }
     if listen.requests_max == 0 {
-        return refuse("listen.requests_max", "0".into(), "must be at least 1");
+        return reject("listen.requests_max", "0".into(), "must be at least 1");
     }
     if listen.idle_timeout < Span::seconds(1) {
-        return refuse("listen.idle_timeout", listen.idle_timeout.to_string(), "must be at least 1s");
+        return reject("listen.idle_timeout", listen.idle_timeout.to_string(), "must be at least 1s");
     }
     if listen.window_bytes_max.as_usize() / listen.connections_max < CONNECTION_BYTES_MIN {
-        return refuse(
+        return reject(
             "listen.window_bytes_max",
             listen.window_bytes_max.to_string(),
-            "must hold 80KiB for each of listen.connections_max",
+            "must be at least 80KiB times listen.connections_max",
         );
     }
     if config.limits.request_bytes_max.0.saturating_mul(2) > listen.arriving_bytes_max.0 {
-        return refuse(
+        return reject(
             "listen.arriving_bytes_max",
             listen.arriving_bytes_max.to_string(),
             "must be at least twice limits.request_bytes_max",
@@ -273,6 +292,6 @@ fn check_listen(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn refuse(key: &'static str, value: String, problem: &'static str) -> Result<(), ConfigError> {
+fn reject(key: &'static str, value: String, problem: &'static str) -> Result<(), ConfigError> {
     Err(ConfigError::Value { key, value, problem })
 }

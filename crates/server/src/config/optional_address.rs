@@ -1,16 +1,17 @@
-//! An address to listen at that may be left out.
+//! A listen address that can be disabled.
 
 use std::{fmt, net::SocketAddr, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// An IP address and port, or none, which is written as an empty text.
+/// An IP address and port. An empty string stands for `None`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OptionalAddress(pub Option<SocketAddr>);
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error(
-    "{found:?} is not an address: write an IP address and a port, such as 127.0.0.1:7072, or \"\" for none"
+    "{found:?} is not an address: use an IP address and a port, such as 127.0.0.1:7072, or \"\" to disable \
+         the listener"
 )]
 pub(crate) struct AddressError {
     found: String,

@@ -1,4 +1,4 @@
-//! The proxy of sinks, whose credentials are never shown.
+//! Settings for the egress proxy. Its credentials are never displayed.
 
 use std::{fmt, fs, path::PathBuf};
 
@@ -11,35 +11,36 @@ use super::error::ConfigError;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ProxyConfig {
-    /// HTTP proxy for all connections of sinks; none if empty.
+    /// The HTTP proxy for all sink connections. Empty if there is none.
     pub(crate) url: ProxyUrl,
-    /// File of `USER:PASSWORD` for the proxy; none if empty.
+    /// A file that contains `USER:PASSWORD` for the proxy. Empty if there is none.
     pub(crate) credentials_file: PathBuf,
-    /// The proxy resolves the names of destinations, and decides which addresses sinks reach.
+    /// Lets the proxy resolve destination names, so that it decides which addresses sinks can reach.
     pub(crate) resolves_names: bool,
 }
 
-/// A URL that is shown without its user info.
+/// A URL whose user info is redacted when it is displayed.
 #[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct ProxyUrl(String);
 
 impl ProxyConfig {
-    /// The proxy with its credentials, if one is configured.
+    /// Returns the proxy with its credentials, if one is configured.
     ///
     /// # Errors
-    /// If the URL is that of no proxy, or the file cannot be read.
+    /// If the URL is invalid or the credentials file cannot be read.
     pub(crate) fn read(&self) -> Result<Option<EgressProxy>, ConfigError> {
         if self.url.0.is_empty() {
             return Ok(None);
         }
-        let wrong = |key: &str, problem: String| ConfigError::Parse { origin: key.to_owned(), problem };
+        let invalid = |key: &str, problem: String| ConfigError::Parse { origin: key.to_owned(), problem };
         let proxy = EgressProxy::new(&self.url.0);
-        let mut proxy = proxy.map_err(|error| wrong("sinks.proxy.url", error.to_string()))?;
+        let mut proxy = proxy.map_err(|error| invalid("sinks.proxy.url", error.to_string()))?;
         if !self.credentials_file.as_os_str().is_empty() {
             let path = self.credentials_file.display().to_string();
-            let credentials = fs::read_to_string(&self.credentials_file)
-                .map_err(|error| wrong("sinks.proxy.credentials_file", format!("read {path}: {error}")))?;
+            let credentials = fs::read_to_string(&self.credentials_file).map_err(|error| {
+                invalid("sinks.proxy.credentials_file", format!("cannot read {path}: {error}"))
+            })?;
             proxy = proxy.with_credentials(&Secret::new(credentials.trim_end().to_owned()));
         }
         Ok(Some(if self.resolves_names { proxy.resolving_names() } else { proxy }))

@@ -1,4 +1,4 @@
-//! The streams of a node: one row each, which everybody who opens, places or counts partitions reads.
+//! The table of a node's streams. All code that opens, places or counts partitions uses it.
 
 use fanfare_cluster::StreamOptions;
 use fanfare_model::Stream;
@@ -6,25 +6,25 @@ use fanfare_partition::{Budgets, MemoryLimits, PartitionOptions, Quota};
 
 use super::Config;
 
-/// Upper bound of the bytes that each partition of a stream retains.
+/// The maximum number of bytes that each partition of a stream retains.
 pub(crate) struct RetentionBound {
     pub(crate) partitions: u16,
     pub(crate) partition_bytes: u64,
 }
 
-/// The properties in which streams differ.
+/// The settings that differ between streams.
 struct StreamRow {
     stream: Stream,
     partitions: u16,
     retention_ms: u64,
-    /// Size at which the oldest events of a partition leave before their time.
+    /// The partition size at which the oldest events are deleted early.
     retention_bytes: u64,
-    /// The limit of each partition.
+    /// The quota of each partition.
     quota: Option<Quota>,
 }
 
 impl Config {
-    /// The streams that this node keeps, with the options of their partitions.
+    /// Returns the node's streams with their partition options.
     pub(crate) fn streams(&self) -> Vec<StreamOptions> {
         let options = |row: &StreamRow| PartitionOptions {
             retention_ms: row.retention_ms,
@@ -45,13 +45,13 @@ impl Config {
         streams.collect()
     }
 
-    /// Upper bounds of the bytes that the streams retain.
+    /// Returns the maximum retained size of each stream.
     pub(crate) fn retained_bytes(&self) -> [RetentionBound; Stream::ALL.len()] {
         self.rows().map(|row| RetentionBound {
             partitions: row.partitions,
             partition_bytes: match row.quota {
                 Some(Quota::Limit { stream_bytes_max, .. }) => stream_bytes_max,
-                // A quarter more, while events are protected from another account's flood.
+                // A partition can grow by a quarter while it protects events from another account's burst.
                 Some(_) | None => row.retention_bytes + row.retention_bytes / 4,
             },
         })
@@ -84,7 +84,7 @@ impl Config {
                 stream: Stream::DeadLetters,
                 partitions: 1,
                 retention_ms: storage.dead_letter_retention.as_millis(),
-                // The quota bounds the size; a trim by size would remove dead letters before their time.
+                // The quota bounds the size. Trimming by size would delete dead letters early.
                 retention_bytes: u64::MAX,
                 quota: Some(Quota::Limit {
                     account_bytes_max: limits.dead_letter_bytes_max.0,
@@ -103,7 +103,7 @@ impl Config {
         ]
     }
 
-    /// Memory of the whole node, divided among the partitions of all streams.
+    /// Divides the node's memory among the partitions of all streams.
     pub(crate) fn budgets(&self) -> Budgets {
         let limits = MemoryLimits {
             dedup_bytes_max: self.publish.dedup_bytes.0,
@@ -125,20 +125,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_stream_has_one_row_with_its_own_retention_and_quota() {
+    fn each_stream_has_its_own_retention_and_quota() {
         let mut config = Config::default();
         config.publish.partitions = 7;
         let streams = config.streams();
         let rows: BTreeMap<_, _> = streams.iter().map(|row| (row.stream, row)).collect();
         assert_eq!((rows.len(), streams.len()), (Stream::ALL.len(), Stream::ALL.len()));
 
-        let (events, letters) = (&rows[&Stream::Events], &rows[&Stream::DeadLetters]);
-        assert_eq!((events.partitions, letters.partitions), (7, 1));
+        let (events, dead_letters) = (&rows[&Stream::Events], &rows[&Stream::DeadLetters]);
+        assert_eq!((events.partitions, dead_letters.partitions), (7, 1));
         assert_eq!(events.partition.retention_ms, 4 * 3_600_000);
-        assert_eq!(letters.partition.retention_ms, 7 * 86_400_000);
+        assert_eq!(dead_letters.partition.retention_ms, 7 * 86_400_000);
         let share = (16 << 30) / 100 * 50;
         assert_eq!(events.partition.quota, Some(Quota::Share { account_bytes_max: share }));
         let quota = Quota::Limit { account_bytes_max: 1 << 30, stream_bytes_max: 4 << 30 };
-        assert_eq!(letters.partition.quota, Some(quota));
+        assert_eq!(dead_letters.partition.quota, Some(quota));
     }
 }

@@ -25,7 +25,7 @@ fn load_text(text: &str, environment: &[(&str, &str)]) -> Result<Config, ConfigE
 }
 
 #[test]
-fn the_shipped_example_holds_every_key_with_its_default() {
+fn example_config_lists_every_key_with_its_default() {
     assert_eq!(toml::from_str::<Config>(EXAMPLE).unwrap(), Config::default());
     let (mut shipped, mut known) = (BTreeSet::new(), BTreeSet::new());
     keys(&toml::from_str(EXAMPLE).unwrap(), "", &mut shipped);
@@ -34,7 +34,7 @@ fn the_shipped_example_holds_every_key_with_its_default() {
 }
 
 #[test]
-fn every_key_of_the_example_is_explained_above_it() {
+fn every_key_in_example_config_has_a_comment() {
     let lines: Vec<&str> = EXAMPLE.lines().collect();
     for pair in lines.windows(2).filter(|pair| pair[1].contains(" = ") && !pair[1].starts_with('#')) {
         assert!(pair[0].starts_with('#'), "{} has no comment", pair[1]);
@@ -42,7 +42,7 @@ fn every_key_of_the_example_is_explained_above_it() {
 }
 
 #[test]
-fn the_environment_wins_over_the_file() {
+fn environment_overrides_file() {
     let config = load_text(
         "[storage]\nretention = \"1h\"\n",
         &[
@@ -62,7 +62,7 @@ fn the_environment_wins_over_the_file() {
 }
 
 #[test]
-fn credentials_of_the_proxy_are_read_and_never_shown() {
+fn proxy_credentials_are_read_and_redacted() {
     let mut credentials = tempfile::NamedTempFile::new().unwrap();
     writeln!(credentials, "node:canary-file").unwrap();
     let file = credentials.path().display();
@@ -83,7 +83,7 @@ fn credentials_of_the_proxy_are_read_and_never_shown() {
         ("url = \"http://node:canary@proxy/path\"", "sinks.proxy.url: has more than"),
         (
             "url = \"http://p\"\ncredentials_file = \"/nonexistent\"",
-            "credentials_file: read /nonexistent: No such file",
+            "credentials_file: cannot read /nonexistent: No such file",
         ),
     ] {
         let config = load_text(&format!("[sinks.proxy]\n{text}\n"), &[]).unwrap();
@@ -94,7 +94,7 @@ fn credentials_of_the_proxy_are_read_and_never_shown() {
 }
 
 #[test]
-fn admin_port_is_switched_off_by_an_empty_address() {
+fn empty_address_disables_admin_port() {
     let config = load_text("", &[("FANFARE_LISTEN__ADMIN", "")]).unwrap();
     assert_eq!(config.listen.admin, OptionalAddress(None));
     let config = load_text("[listen]\nadmin = \"0.0.0.0:9000\"\n", &[]).unwrap();
@@ -102,7 +102,7 @@ fn admin_port_is_switched_off_by_an_empty_address() {
 }
 
 #[test]
-fn port_with_tls_may_be_public() {
+fn public_address_is_allowed_with_tls() {
     let public = ("FANFARE_LISTEN__GRPC", "0.0.0.0:7070");
     let config = load_text("[listen.tls]\ncertificate = \"/a.pem\"\nprivate_key = \"/k.pem\"\n", &[public]);
     assert_eq!(config.unwrap().listen.tls.files().unwrap().private_key, PathBuf::from("/k.pem"));
@@ -110,7 +110,7 @@ fn port_with_tls_may_be_public() {
 }
 
 #[test]
-fn a_wrong_configuration_names_the_key_and_the_way_out() {
+fn invalid_config_errors_name_the_key_and_the_fix() {
     for (text, environment, expected) in [
         ("[storage]\nretentoin = \"1h\"\n", None, ":2: unknown key `retentoin`: did you mean `retention`?"),
         ("[storge]\n", None, "did you mean `storage`?"),
@@ -120,17 +120,17 @@ fn a_wrong_configuration_names_the_key_and_the_way_out() {
         (
             "[listen.tls]\ncertificate = \"/a.pem\"\n",
             None,
-            "listen.tls.private_key = \"\": must name the key",
+            "listen.tls.private_key = \"\": is required when listen.tls.certificate",
         ),
-        ("[listen.tls]\nprivate_key = \"/a.pem\"\n", None, "listen.tls.certificate = \"\": must name"),
-        ("", Some(("FANFARE_LISTEN__ADMIN", "localhost:7072")), "such as 127.0.0.1:7072, or \"\" for none"),
+        ("[listen.tls]\nprivate_key = \"/a.pem\"\n", None, "listen.tls.certificate = \"\": is required when"),
+        ("", Some(("FANFARE_LISTEN__ADMIN", "localhost:7072")), "such as 127.0.0.1:7072, or \"\" to disable"),
         ("[publish]\npartitions = 0\n", None, "publish.partitions = 0"),
-        ("[listen]\nconnections_max = 100000\n", None, "80KiB for each"),
+        ("[listen]\nconnections_max = 100000\n", None, "80KiB times listen.connections_max"),
         ("[listen]\nconnections_max = 0\n", None, "listen.connections_max = 0: must be at least 1"),
         (
             "[listen]\npublic_url = \"example.com\"\n",
             None,
-            "listen.public_url = \"example.com\": must be scheme and host",
+            "listen.public_url = \"example.com\": must be empty or a URL",
         ),
         ("[listen]\nrequests_max = 0\n", None, "listen.requests_max = 0: must be at least 1"),
         ("[listen]\nidle_timeout = \"10ms\"\n", None, "listen.idle_timeout = 10ms: must be at least 1s"),
@@ -140,15 +140,15 @@ fn a_wrong_configuration_names_the_key_and_the_way_out() {
         ("[limits.changes]\nburst = 0\n", None, "limits.changes.burst = 0: must be at least 1"),
         ("[limits]\nretained_percent = 0\n", None, "must be between 1 and 100"),
         ("[limits]\ndead_letter_bytes_max = \"5GiB\"\n", None, "storage.dead_letter_retention_bytes"),
-        ("[limits]\ndead_letter_bytes_max = \"80MiB\"\n", None, "storage.segment_bytes and 32MiB"),
-        ("[delivery]\nwindow_events = 5000\n", None, "must be 1 to 4096"),
+        ("[limits]\ndead_letter_bytes_max = \"80MiB\"\n", None, "storage.segment_bytes plus 32MiB"),
+        ("[delivery]\nwindow_events = 5000\n", None, "must be between 1 and 4096"),
         ("[sinks]\naccount_memory_bytes = \"1MiB\"\n", None, "eight times limits.event_bytes_max"),
         ("[sinks]\nmemory_bytes = \"16MiB\"\n", None, "at least sinks.account_memory_bytes"),
         ("[delivery]\nparked_keys_max = 65537\n", None, "must not exceed 65536"),
         ("[delivery]\nretry_factor = 0.5\n", None, "delivery.retry_factor"),
     ] {
         let error = load_text(text, environment.as_slice()).unwrap_err().to_string();
-        assert!(error.contains(expected), "{text}{environment:?} answered: {error}");
+        assert!(error.contains(expected), "{text}{environment:?} returned: {error}");
     }
     let error = load(Some(std::path::Path::new("/nonexistent.toml")), std::iter::empty()).unwrap_err();
     assert!(error.to_string().contains("/nonexistent.toml"));

@@ -24,7 +24,7 @@ impl ByteSize {
         Self(count << 10)
     }
 
-    /// Saturating; the checks of the tree keep such values far below.
+    /// Saturates at `u32::MAX`. Valid settings are far below that.
     pub(crate) fn as_u32(self) -> u32 {
         u32::try_from(self.0).unwrap_or(u32::MAX)
     }
@@ -43,7 +43,6 @@ impl Span {
         Self(Duration::from_secs(count))
     }
 
-    /// In milliseconds.
     pub(crate) fn as_millis(self) -> u64 {
         u64::try_from(self.0.as_millis()).unwrap_or(u64::MAX)
     }

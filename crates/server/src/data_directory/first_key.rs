@@ -1,7 +1,7 @@
-//! The first account of an empty catalog, and the only copy of its key, which is an operator's.
+//! Creates the first account and its operator key, and stores the only copy of that key in a file.
 //!
-//! The file comes first: a crash between the two leaves a file for a key that nothing knows, which the next founding
-//! replaces; the other way round it would leave an account that nobody can ever use.
+//! The file is written first. A crash before the account is created leaves an unused key, which the next attempt
+//! replaces. The opposite order could leave an account that nobody can access.
 
 use std::{fs, path::Path, sync::Arc};
 
@@ -12,13 +12,10 @@ use fanfare_model::Secret;
 
 use crate::data_directory::secret_file;
 
-/// File of the first account's key, in the data directory.
+/// The name of the key file in the data directory.
 pub(crate) const FILE: &str = "first-key";
 
-/// Makes the account `name` and writes its key to `file`, if the catalog has no account yet; none if it has.
-///
-/// # Errors
-/// If the file cannot be written or the catalog does not take the change.
+/// Creates the account `name` and writes its key to `file`. Returns `None` if the catalog already has an account.
 pub(crate) async fn ensure(
     catalog: &Catalog,
     name: &str,
@@ -28,21 +25,18 @@ pub(crate) async fn ensure(
         return Ok(None);
     }
     let mut key = NewKey::generate(&**Environment::system().random(), Role::Operator);
-    "made at the first start".clone_into(&mut key.description);
+    "created at first startup".clone_into(&mut key.description);
     secret_file::write(file, key.text.expose())?;
     let account = catalog.bootstrap(name, &key).await?;
     Ok(account.map(|account| (account, key.text)))
 }
 
-/// The key in `file`.
-///
-/// # Errors
-/// If the file cannot be read. The text says where the key may be.
+/// Reads the key from `file`.
 pub(crate) fn read(file: &Path) -> anyhow::Result<Secret> {
     let text = fs::read_to_string(file).with_context(|| {
         format!(
-            "read the first account's key {}; of a cluster it is on the node whose address comes first in alphabetical order, \
-             until somebody removes it",
+            "cannot read the first account's key from {}. The file may have been deleted. In a cluster, it \
+                 exists only on the node whose address sorts first",
             file.display()
         )
     })?;

@@ -1,5 +1,7 @@
-//! A new operator key for whoever has lost the last one. Who may write into a node's data directory is an operator: a command
-//! leaves a request there, and the running node answers.
+//! Recovery from the loss of all operator keys.
+//!
+//! Anyone who can write to a node's data directory is an operator. The command writes a request file there, and the
+//! running node responds with a file that contains a new key.
 
 use std::{
     fs, io,
@@ -18,131 +20,133 @@ use tokio_util::sync::CancellationToken;
 use crate::data_directory::secret_file;
 
 const REQUEST: &str = "operator-key-request";
-const ANSWER: &str = "operator-key-answer";
-/// Interval between two looks for a request.
-const LOOK: Duration = Duration::from_secs(1);
-/// An answer that nobody has taken by then is removed: there is a key in it.
-const ANSWER_KEPT: Duration = Duration::from_secs(10);
-/// Time for the node to answer, a start included.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
+const RESPONSE: &str = "operator-key-answer";
+/// How often the node checks for a request.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// An unread response is deleted after this time, because it contains a key.
+const RESPONSE_TTL: Duration = Duration::from_secs(10);
+/// How long the command waits for a response, including time for the node to start.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct KeyRequest {
-    /// Name of the account that gets the key; the oldest one if none.
+    /// The name of the account to create the key in. Defaults to the oldest account.
     account: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum KeyAnswer {
-    Made(MadeKey),
+enum KeyResponse {
+    Made(CreatedKey),
     Refused(String),
 }
 
-/// The only copy of the key.
+/// The new key. This is the only copy of its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct MadeKey {
+pub(crate) struct CreatedKey {
     pub(crate) account: String,
     pub(crate) id: String,
     pub(crate) key: String,
 }
 
-/// Has the node that runs on `directory`, or starts there soon, make an operator key for the account.
+/// Requests an operator key from the node that is running, or about to start, in `directory`.
 ///
 /// # Errors
-/// If no node answers in time, there is no such account, or the cluster has no majority.
-pub(crate) async fn ask(directory: &Path, account: Option<String>) -> anyhow::Result<MadeKey> {
-    let (request, answer) = (directory.join(REQUEST), directory.join(ANSWER));
-    remove(&answer)?;
+/// If no node responds in time, the account does not exist, or the cluster has no quorum.
+pub(crate) async fn request_key(directory: &Path, account: Option<String>) -> anyhow::Result<CreatedKey> {
+    let (request, response) = (directory.join(REQUEST), directory.join(RESPONSE));
+    remove(&response)?;
     secret_file::write(&request, &serde_json::to_string(&KeyRequest { account })?)?;
-    let deadline = Instant::now() + ANSWERED_WITHIN;
+    let deadline = Instant::now() + RESPONSE_TIMEOUT;
     while Instant::now() < deadline {
-        if let Some(text) = take(&answer)? {
-            return match serde_json::from_str(&text).context("read the node's answer")? {
-                KeyAnswer::Made(made) => Ok(made),
-                KeyAnswer::Refused(reason) => bail!(reason),
+        if let Some(text) = take(&response)? {
+            return match serde_json::from_str(&text).context("cannot parse the node's response")? {
+                KeyResponse::Made(new_key) => Ok(new_key),
+                KeyResponse::Refused(reason) => bail!(reason),
             };
         }
         sleep(Duration::from_millis(100)).await;
     }
     remove(&request)?;
     bail!(
-        "no node has answered for {ANSWERED_WITHIN:?}: start the node of {}, and run this command again",
+        "no node responded within {RESPONSE_TIMEOUT:?}. Start the node that uses {}, then run this command again",
         directory.display()
     )
 }
 
-/// The node's side of [`ask`].
-pub(crate) struct KeyMaker {
+/// Handles key requests on the node.
+pub(crate) struct KeyRequestHandler {
     directory: PathBuf,
     catalog: Catalog,
     environment: Environment,
 }
 
-impl KeyMaker {
+impl KeyRequestHandler {
     pub(crate) fn new(directory: &Path, catalog: &Catalog, environment: &Environment) -> Self {
         Self { directory: directory.to_owned(), catalog: catalog.clone(), environment: environment.clone() }
     }
 
-    /// Answers requests until `stop`.
+    /// Responds to requests until `stop` is cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) {
         let Self { directory, catalog, environment } = self;
-        let (request, answer) = (directory.join(REQUEST), directory.join(ANSWER));
-        let mut answered_at = None;
-        while stop.run_until_cancelled(sleep(LOOK)).await.is_some() {
-            if answered_at.take_if(|at: &mut Instant| at.elapsed() > ANSWER_KEPT).is_some() {
-                forget(&environment, &answer).await;
+        let (request, response) = (directory.join(REQUEST), directory.join(RESPONSE));
+        let mut responded_at = None;
+        while stop.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_some() {
+            if responded_at.take_if(|at: &mut Instant| at.elapsed() > RESPONSE_TTL).is_some() {
+                discard(&environment, &response).await;
             }
             let path = request.clone();
-            let Some(asked) = environment.run_blocking(move || take(&path)).await.transpose() else {
+            let Some(request_json) = environment.run_blocking(move || take(&path)).await.transpose() else {
                 continue;
             };
-            let answered = match make(&catalog, &environment, asked).await {
-                Ok(made) => {
-                    let MadeKey { account, id, .. } = &made;
+            let outcome = match create(&catalog, &environment, request_json).await {
+                Ok(new_key) => {
+                    let CreatedKey { account, id, .. } = &new_key;
                     tracing::warn!(
                         account,
                         id,
-                        "made an operator key for somebody with access to the data directory"
+                        "created an operator key that was requested through the data directory"
                     );
-                    KeyAnswer::Made(made)
+                    KeyResponse::Made(new_key)
                 }
-                Err(error) => KeyAnswer::Refused(format!("{error:#}")),
+                Err(error) => KeyResponse::Refused(format!("{error:#}")),
             };
-            let (path, text) = (answer.clone(), serde_json::to_string(&answered).expect("texts are JSON"));
+            let (path, text) =
+                (response.clone(), serde_json::to_string(&outcome).expect("strings serialize to JSON"));
             let written = environment.run_blocking(move || secret_file::write(&path, &text)).await;
             if let Err(error) = written {
-                tracing::error!(%error, "the answer to the request for an operator key is lost; ask again");
+                tracing::error!(%error, "failed to write the response to an operator key request; run the command \
+                    again");
             }
-            answered_at = Some(Instant::now());
+            responded_at = Some(Instant::now());
         }
-        if answered_at.is_some() {
-            forget(&environment, &answer).await;
+        if responded_at.is_some() {
+            discard(&environment, &response).await;
         }
     }
 }
 
-async fn forget(environment: &Environment, answer: &Path) {
-    let path = answer.to_owned();
+async fn discard(environment: &Environment, response: &Path) {
+    let path = response.to_owned();
     if let Err(error) = environment.run_blocking(move || remove(&path)).await {
-        tracing::error!(%error, "an operator key stays in the data directory; remove the file");
+        tracing::error!(%error, "failed to delete a file that contains an operator key; delete it manually");
     }
 }
 
-async fn make(
+async fn create(
     catalog: &Catalog,
     environment: &Environment,
-    asked: anyhow::Result<String>,
-) -> anyhow::Result<MadeKey> {
-    let KeyRequest { account } = serde_json::from_str(&asked?).context("read the request")?;
+    request_json: anyhow::Result<String>,
+) -> anyhow::Result<CreatedKey> {
+    let KeyRequest { account } = serde_json::from_str(&request_json?).context("cannot parse the request")?;
     let account = find(catalog, account.as_deref())?;
     let mut key = NewKey::generate(&**environment.random(), Role::Operator);
-    "made by access to a data directory".clone_into(&mut key.description);
+    "created through the data directory".clone_into(&mut key.description);
     let id = catalog.create_key(account, &key).await?.id;
-    Ok(MadeKey { account: account.to_string(), id: id.to_string(), key: key.text.expose().to_owned() })
+    Ok(CreatedKey { account: account.to_string(), id: id.to_string(), key: key.text.expose().to_owned() })
 }
 
-/// The account `name`, or the oldest one.
+/// Returns the account called `name`, or the oldest account if `name` is `None`.
 fn find(catalog: &Catalog, name: Option<&str>) -> anyhow::Result<AccountId> {
     let view = catalog.view();
     let mut accounts = view.accounts.values().map(|view| &view.account);
@@ -151,19 +155,19 @@ fn find(catalog: &Catalog, name: Option<&str>) -> anyhow::Result<AccountId> {
         None => accounts.min_by_key(|account| account.created),
     };
     let found = found.with_context(|| match name {
-        Some(name) => format!("there is no account {name:?}: leave --account out for the oldest one"),
+        Some(name) => format!("account {name:?} does not exist; omit --account to use the oldest account"),
         None => "there is no account yet".to_owned(),
     });
     Ok(found?.id)
 }
 
-/// Reads the file and removes it; none if there is none.
+/// Reads and deletes the file. Returns `None` if it does not exist.
 fn take(path: &Path) -> anyhow::Result<Option<String>> {
     match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         read => {
             remove(path)?;
-            Ok(Some(read.with_context(|| format!("read {}", path.display()))?))
+            Ok(Some(read.with_context(|| format!("cannot read {}", path.display()))?))
         }
     }
 }
@@ -171,7 +175,7 @@ fn take(path: &Path) -> anyhow::Result<Option<String>> {
 fn remove(path: &Path) -> anyhow::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("remove {}", path.display()))
+            Err(error).with_context(|| format!("cannot remove {}", path.display()))
         }
         _ => Ok(()),
     }
@@ -188,7 +192,7 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn running_node_makes_a_key_for_whoever_can_write_into_its_directory() {
+    async fn running_node_creates_key_requested_through_data_directory() {
         let folder = tempfile::tempdir().unwrap();
         let directory = folder.path().join("data");
         let mut config = Config::default();
@@ -202,24 +206,24 @@ mod tests {
         config.storage.pool_segments_max = 1;
         config.publish.partitions = 1;
         let node = Server::start(config, EgressPolicy::default()).await.unwrap();
-        let empty = ask(&directory, None).await.unwrap_err().to_string();
+        let empty = request_key(&directory, None).await.unwrap_err().to_string();
         assert!(empty.contains("no account yet"), "{empty}");
         let first = node.catalog.create_account("first").await.unwrap();
-        // Two accounts of one millisecond are equally old.
+        // Wait for the clock to advance, so that the first account is strictly older.
         while Environment::system().clock().unix_ms() <= first.created.0 + 1 {
             tokio::task::yield_now().await;
         }
         let second = node.catalog.create_account("second").await.unwrap();
-        let unknown = ask(&directory, Some("third".to_owned())).await.unwrap_err().to_string();
+        let unknown = request_key(&directory, Some("third".to_owned())).await.unwrap_err().to_string();
         assert!(unknown.contains("\"third\""), "{unknown}");
         for (name, account) in [(None, first), (Some("second"), second)] {
-            let made = ask(&directory, name.map(str::to_owned)).await.unwrap();
-            let tenant = node.catalog.authenticate(&made.key).expect("the key is known");
+            let new_key = request_key(&directory, name.map(str::to_owned)).await.unwrap();
+            let tenant = node.catalog.authenticate(&new_key.key).expect("the key is valid");
             assert_eq!((tenant.account(), tenant.role()), (account.id, Role::Operator));
-            assert_eq!(made.account, account.id.to_string());
+            assert_eq!(new_key.account, account.id.to_string());
         }
         let left = |name: &str| directory.join(name).exists();
-        assert!(!left(REQUEST) && !left(ANSWER));
+        assert!(!left(REQUEST) && !left(RESPONSE));
         node.shutdown().await;
     }
 }

@@ -1,10 +1,10 @@
-//! Keeps what the process writes to itself.
+//! Restricts new files to the current user.
 //!
-//! The log, its checkpoints and the catalog hold events and the secrets of sinks in clear.
+//! The logs, checkpoints and catalog can contain events and sink secrets in plaintext.
 
 use rustix::{fs::Mode, process::umask};
 
-/// From now on new files and directories are for this user alone, whatever the shell or the service manager set.
+/// Makes new files and directories accessible only to the current user, regardless of the inherited umask.
 pub(crate) fn restrict_umask() {
     umask(Mode::RWXG | Mode::RWXO);
 }

@@ -1,4 +1,4 @@
-//! Files that hold a secret: readable by their owner only, written whole or not at all.
+//! Writes secret files atomically, so that only their owner can read them.
 
 use std::{
     fs::{self, OpenOptions},
@@ -9,10 +9,7 @@ use std::{
 
 use anyhow::Context;
 
-/// Writes `secret` and a newline to `path` with mode 0600, replacing what was there; durable at return.
-///
-/// # Errors
-/// If the file cannot be written; the old one is then still whole.
+/// Durably replaces `path` with `secret` and a newline, using mode 0600. A failed write leaves the old file intact.
 pub(crate) fn write(path: &Path, secret: &str) -> anyhow::Result<()> {
     let temporary = path.with_extension("tmp");
     let attempt = || -> std::io::Result<()> {
@@ -24,7 +21,7 @@ pub(crate) fn write(path: &Path, secret: &str) -> anyhow::Result<()> {
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
         fs::File::open(folder.unwrap_or_else(|| Path::new(".")))?.sync_all()
     };
-    attempt().with_context(|| format!("write the secret file {}", path.display()))
+    attempt().with_context(|| format!("cannot write the secret file {}", path.display()))
 }
 
 #[cfg(test)]
@@ -34,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_owner_can_read_it() {
+    fn only_owner_can_read_secret_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("key");
         write(&path, "first").unwrap();

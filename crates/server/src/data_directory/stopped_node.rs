@@ -1,4 +1,4 @@
-//! The data directory of a node that is stopped, for what an operator does with it meanwhile.
+//! Opens a stopped node's data directory for offline commands.
 
 use fanfare_log::Store;
 
@@ -7,10 +7,10 @@ use crate::{
     data_directory::{self, private_files, store},
 };
 
-/// Opens the data directory that the configuration names, as its owner.
+/// Opens the configured data directory.
 ///
 /// # Errors
-/// If it is none, is in use, belongs to another user, or cannot be opened. The text says which.
+/// If it is not initialized, is in use, belongs to another user, or cannot be opened.
 pub(crate) fn open(config: &Config) -> anyhow::Result<Store> {
     data_directory::check_owner(&config.node.data_dir)?;
     private_files::restrict_umask();

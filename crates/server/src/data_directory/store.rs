@@ -1,4 +1,4 @@
-//! The store of the data directory, and the end of the process when its disk fails.
+//! Opens the store, and exits the process if the disk fails.
 
 use std::{process, sync::Arc};
 
@@ -8,20 +8,17 @@ use fanfare_log::{DiskFileSystem, Fatal, OpenError, Store};
 
 use crate::{config::Config, process::terminal};
 
-/// Exit code of a process whose disk failed a write or a sync, or answers none any more. Nothing is acknowledged after that; a restart
-/// reads back what is really there.
+/// The exit code after a write or sync fails or stalls. Nothing is acknowledged after the failure, and a restart
+/// recovers whatever reached the disk.
 pub(crate) const EXIT_DISK_FAILED: i32 = 74;
-/// Exit code of a process that may open no more files, even after it has waited for others to close theirs.
+/// The exit code when no more files can be opened, even after waiting for some to be closed.
 pub(crate) const EXIT_FILES_EXHAUSTED: i32 = 75;
 
-/// Opens the data directory, which is made as that of a node alone if there is none.
-///
-/// # Errors
-/// If it is in use or damaged, or cannot be written.
+/// Opens the data directory, creating a single-node one if necessary. Fails if it is in use, corrupt or not writable.
 pub(crate) fn open(config: &Config) -> anyhow::Result<Store> {
     let directory = &config.node.data_dir;
     std::fs::create_dir_all(directory).with_context(|| {
-        format!("create the data directory {}; choose another with --data-dir", directory.display())
+        format!("cannot create the data directory {}; choose another with --data-dir", directory.display())
     })?;
     let options = config.storage.store_options();
     match Store::open(
@@ -32,25 +29,28 @@ pub(crate) fn open(config: &Config) -> anyhow::Result<Store> {
         Box::new(stop_process),
     ) {
         Err(locked @ OpenError::Locked { .. }) => {
-            Err(anyhow::anyhow!("{locked}: stop it, or choose another directory with --data-dir"))
+            Err(anyhow::anyhow!("{locked}. Stop that process, or choose another directory with --data-dir"))
         }
         opened => Ok(opened?),
     }
 }
 
-/// A disk that failed once cannot be trusted again by this process: pages of a failed sync may be marked clean. A process
-/// without file descriptors cannot go on either, but its disk is not at fault.
+/// Exits the process. It cannot trust the disk after a failure, because the kernel may mark the pages of a failed sync
+/// as clean. Running out of file descriptors is also fatal, but has its own exit code.
 fn stop_process(fatal: &Fatal) {
     if fatal.files_exhausted {
-        tracing::error!(error = %fatal, "the process may open no more files; the node stops: raise the limit of open files and start again");
+        tracing::error!(error = %fatal, "too many open files; exiting. Raise the open file limit and restart the node");
         terminal::say(&format!(
-            "fanfare: no more files can be opened, the node stops: {fatal}; raise ulimit -Hn or LimitNOFILE="
+            "fanfare: exiting because there are too many open files: {fatal}; raise ulimit -Hn or LimitNOFILE="
         ));
         process::exit(EXIT_FILES_EXHAUSTED);
     }
-    let way_out =
-        if fatal.disk_full { "free some space and start again" } else { "check the disk and start again" };
-    tracing::error!(error = %fatal, "the disk failed; the node stops: {way_out}");
-    terminal::say(&format!("fanfare: the disk failed, the node stops: {fatal}; {way_out}"));
+    let way_out = if fatal.disk_full {
+        "free some space and restart the node"
+    } else {
+        "check the disk and restart the node"
+    };
+    tracing::error!(error = %fatal, "exiting because the disk failed; {way_out}");
+    terminal::say(&format!("fanfare: exiting because the disk failed: {fatal}; {way_out}"));
     process::exit(EXIT_DISK_FAILED);
 }

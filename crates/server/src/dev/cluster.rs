@@ -1,4 +1,4 @@
-//! A cluster of three nodes on loopback, each `fanfare serve` in a process of its own, so that any of them can be killed.
+//! A three-node cluster on loopback. Each node is a separate `fanfare serve` process, so that it can be killed.
 
 use std::{
     env,
@@ -20,11 +20,11 @@ use tokio::{
 
 use crate::data_directory::first_key;
 
-/// Distance of the ports of two nodes.
+/// The difference between the ports of consecutive nodes.
 const PORTS_APART: u16 = 100;
-const FOUNDING_TIMEOUT: Duration = Duration::from_secs(30);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct DevCluster {
     nodes: Vec<DevNode>,
@@ -39,13 +39,10 @@ struct DevNode {
 }
 
 impl DevCluster {
-    /// Starts three nodes with their data below `folder`. The first has `port` for gRPC and the next one for its peers; 0
-    /// takes any free ones.
-    ///
-    /// # Errors
-    /// If a process cannot be started.
+    /// Starts three nodes with their data under `folder`. The first node uses `port` for gRPC and the next port for
+    /// peers. If `port` is 0, free ports are chosen.
     pub(super) fn start(folder: &Path, port: u16) -> anyhow::Result<Self> {
-        fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
+        fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
         let ports = ports(folder, port)?;
         let peers: Vec<_> = ports.iter().map(|(_, peers)| peers.to_string()).collect();
         let list = serde_json::to_string(&peers)?;
@@ -80,27 +77,24 @@ impl DevCluster {
         self.nodes.iter().map(|node| node.grpc).collect()
     }
 
-    /// The key of the cluster's first account, when the nodes have founded the cluster.
-    ///
-    /// # Errors
-    /// If they do not in time.
+    /// Waits for the cluster to bootstrap and returns the first account's key.
     pub(super) async fn key(&self) -> anyhow::Result<Secret> {
-        let made = async {
+        let first_key_written = async {
             loop {
                 let mut files = self.nodes.iter().map(|node| node.data_dir.join(first_key::FILE));
                 if let Some(text) = files.find_map(|file| fs::read_to_string(file).ok()) {
                     return Secret::new(text.trim().to_owned());
                 }
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         let log = self.nodes[0].log.display();
-        timeout(FOUNDING_TIMEOUT, made)
+        timeout(BOOTSTRAP_TIMEOUT, first_key_written)
             .await
-            .with_context(|| format!("the cluster was not founded; see {log}"))
+            .with_context(|| format!("the cluster did not bootstrap in time; see {log}"))
     }
 
-    /// Kills node `number`, or starts it if it does not run. What was done, in words; none without such a node.
+    /// Kills node `number`, or starts it if it is not running. Returns the action taken, or `None` for an unknown node.
     pub(super) fn toggle(&mut self, number: usize) -> anyhow::Result<Option<&'static str>> {
         let Some(node) = number.checked_sub(1).and_then(|index| self.nodes.get_mut(index)) else {
             return Ok(None);
@@ -114,23 +108,23 @@ impl DevCluster {
         Ok(Some("started"))
     }
 
-    /// Stops all nodes in order, at once.
+    /// Shuts down all nodes gracefully and concurrently.
     pub(super) async fn stop(mut self) {
         for process in self.nodes.iter().filter_map(|node| node.process.as_ref()) {
             if let Some(id) = i32::try_from(process.id()).ok().and_then(Pid::from_raw) {
-                // One that has ended by itself needs no signal.
+                // This fails harmlessly if the process has already exited.
                 kill_process(id, Signal::TERM).ok();
             }
         }
         let ended = async {
             for process in self.nodes.iter_mut().filter_map(|node| node.process.as_mut()) {
                 while matches!(process.try_wait(), Ok(None)) {
-                    sleep(LOOK).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             }
         };
         if timeout(STOP_TIMEOUT, ended).await.is_err() {
-            tracing::warn!("nodes still run after the time for a stop; they are killed");
+            tracing::warn!("some nodes did not shut down in time; killing them");
         }
     }
 }
@@ -138,15 +132,15 @@ impl DevCluster {
 impl DevNode {
     fn start(&mut self) -> anyhow::Result<()> {
         let log = File::options().create(true).append(true).open(&self.log);
-        let log = log.with_context(|| format!("write {}", self.log.display()))?;
-        self.process = Some(self.command.stderr(log).spawn().context("start a node")?);
+        let log = log.with_context(|| format!("cannot write {}", self.log.display()))?;
+        self.process = Some(self.command.stderr(log).spawn().context("cannot start a node")?);
         Ok(())
     }
 }
 
 impl Drop for DevNode {
     fn drop(&mut self) {
-        // None outlives the command, however it ends.
+        // No node may outlive the command, however the command exits.
         if let Some(process) = &mut self.process {
             process.kill().ok();
             process.wait().ok();
@@ -154,12 +148,15 @@ impl Drop for DevNode {
     }
 }
 
-/// Ports for gRPC and peers of three nodes. A cluster keeps those that it was founded with.
+/// Returns the gRPC and peer addresses of three nodes. Free ports are saved, because the cluster must keep them.
 fn ports(folder: &Path, first: u16) -> anyhow::Result<Vec<(SocketAddr, SocketAddr)>> {
     let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     if first > 0 {
         let last = first.checked_add(2 * PORTS_APART + 1);
-        anyhow::ensure!(last.is_some(), "--port {first}: three nodes take ports up to 201 above it");
+        anyhow::ensure!(
+            last.is_some(),
+            "--port {first} is too high: a three-node cluster uses ports up to 201 above it"
+        );
         return Ok((0..3)
             .map(|node| first + node * PORTS_APART)
             .map(|port| (at(port), at(port + 1)))
@@ -179,10 +176,10 @@ fn ports(folder: &Path, first: u16) -> anyhow::Result<Vec<(SocketAddr, SocketAdd
     Ok(ports)
 }
 
-/// Numbers that are typed, one a line.
+/// Returns the numbers typed on standard input, one per line.
 pub(super) fn typed_numbers() -> mpsc::Receiver<usize> {
     let (numbers, typed) = mpsc::channel(1);
-    // A thread of its own, which ends with the process: a read of the terminal cannot be interrupted.
+    // Reading the terminal cannot be interrupted, so use a detached thread that ends with the process.
     thread::spawn(move || {
         for line in std::io::stdin().lines().map_while(Result::ok) {
             if let Ok(number) = line.trim().parse()

@@ -1,4 +1,4 @@
-//! Output of dev mode: each event published, committed and delivered, and what to try next.
+//! The output of dev mode: suggested commands, and a line for each published and delivered event.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -23,26 +23,26 @@ use super::{
 };
 use crate::process::terminal::print;
 
-/// The name of the client context that dev mode writes.
+/// The name of the CLI context that dev mode saves.
 pub(super) const CONTEXT: &str = "dev";
-/// Publish times kept to tell the delivery latency; an older one is only missing from the line.
+/// The number of publish times kept for computing latency. Older events are shown without a latency.
 const REMEMBERED_MAX: usize = 10_000;
 
-/// Place of the client's context for this node.
+/// The result of saving the CLI context.
 pub(super) enum SavedContext {
-    /// Commands go to this node.
+    /// The context was saved and is the current one.
     Selected,
-    /// Commands go to the node of the context `selected`, unless they say otherwise.
-    Beside { selected: String },
-    /// No home directory is known.
+    /// The context was saved, but `selected` is still the current one.
+    NotSelected { selected: String },
+    /// The context was not saved because there is no home directory.
     NoHome,
 }
 
-/// Facts of a broker that is ready.
+/// The details shown at startup.
 pub(super) struct Greeting<'a> {
-    /// That of the first node, to which the client's commands go, and those of the others.
+    /// The node addresses. The CLI context points to the first one.
     pub(super) addresses: &'a [SocketAddr],
-    /// From the start of the process.
+    /// The time that startup took.
     pub(super) ready: Duration,
     pub(super) data_dir: &'a Path,
     pub(super) ephemeral: bool,
@@ -52,23 +52,24 @@ pub(super) struct Greeting<'a> {
 impl SavedContext {
     fn remark(&self) -> String {
         match self {
-            Self::Selected => format!("the client's context {CONTEXT} is written and selected"),
-            Self::Beside { selected } => {
-                format!("the client's context {CONTEXT} is written; {selected} stays selected")
+            Self::Selected => format!("saved as the current CLI context, {CONTEXT}"),
+            Self::NotSelected { selected } => {
+                format!("saved as the CLI context {CONTEXT}; the current context is still {selected}")
             }
-            Self::NoHome => "no home directory: give --addr and --key".to_owned(),
+            Self::NoHome => "no home directory, so pass --addr and --key".to_owned(),
         }
     }
 
-    /// Command that calls this program from here for this node: its path if it lies below the working directory.
-    fn program(&self) -> String {
+    /// Returns the command that runs the CLI against this node. It uses a relative path if the binary is under the
+    /// working directory.
+    fn cli_command(&self) -> String {
         let path = env::current_exe().ok();
         let below =
             path.as_ref().zip(env::current_dir().ok()).and_then(|(path, here)| path.strip_prefix(here).ok());
-        let program = below.map_or_else(|| "fanfare".into(), |path| path.display().to_string());
+        let binary = below.map_or_else(|| "fanfare".into(), |path| path.display().to_string());
         match self {
-            Self::Beside { .. } => format!("{program} --context {CONTEXT}"),
-            Self::Selected | Self::NoHome => program,
+            Self::NotSelected { .. } => format!("{binary} --context {CONTEXT}"),
+            Self::Selected | Self::NoHome => binary,
         }
     }
 }
@@ -103,56 +104,58 @@ impl Console {
         }
     }
 
-    /// # Errors
-    /// If standard output is closed.
+    /// Prints the addresses and suggested commands.
     pub(super) fn greet(&self, greeting: &Greeting<'_>) -> anyhow::Result<()> {
         let Greeting { addresses, ready, data_dir, ephemeral, context } = greeting;
-        let fanfare = context.program();
+        let fanfare = context.cli_command();
         let (receiver, subscription) = (self.receiver.address(), &self.sample.subscription);
-        let kept = if *ephemeral { "nothing is kept" } else { "kept between starts" };
+        let kept = if *ephemeral { "deleted on exit" } else { "kept between runs" };
         print(&format!("fanfare dev: ready in {} ms", ready.as_millis()))?;
         print(&format!("  broker     http://{}  (gRPC; {})", addresses[0], context.remark()))?;
         let is_cluster = addresses.len() > 1;
         if is_cluster {
             let others = addresses[1..].iter().map(|address| format!("http://{address}"));
             let others = others.collect::<Vec<_>>().join(" and ");
-            print(&format!(
-                "             {others} are nodes of the same cluster: any of them takes any call"
-            ))?;
+            print(&format!("             {others} are the other nodes; any node accepts any request"))?;
         }
         print(&format!(
-            "  receiver   http://{receiver}/webhook  (gets {EVENT_TYPE} through subscription {subscription})"
+            "  receiver   http://{receiver}/webhook  (receives {EVENT_TYPE} through subscription \
+                 {subscription})"
         ))?;
         print(&format!("  data       {}  ({kept}), process {}", data_dir.display(), process::id()))?;
-        print("Try, in another terminal:")?;
+        print("Try these in another terminal:")?;
         print(&format!(
             "  {fanfare} publish {EVENT_TYPE} '{{\"order_id\":\"o-1\",\"customer\":\"me\",\"total_cents\":4200,\"currency\":\"EUR\"}}'"
         ))?;
         print(&format!(
-            "  {fanfare} publish {EVENT_TYPE} '{{\"order_id\":\"x\"}}'                      # refused: see why"
+            "  {fanfare} publish {EVENT_TYPE} '{{\"order_id\":\"x\"}}'                      # rejected by the \
+                 schema"
         ))?;
         print(&format!(
-            "  curl -X POST 'http://{receiver}/control/fail?status=503'     # an outage: events are held"
+            "  curl -X POST 'http://{receiver}/control/fail?status=503'     # simulate an outage; events \
+                 queue up"
         ))?;
         print(&format!(
-            "  curl -X POST http://{receiver}/control/ok                    # recovery: they catch up"
+            "  curl -X POST http://{receiver}/control/ok                    # recover; delivery catches up"
         ))?;
         print(&format!("  {fanfare} subscription stats {subscription}"))?;
         if is_cluster {
             print(
-                "Here: type 1, 2 or 3 and Enter to kill that node, and again to start it: nothing is lost",
+                "Type 1, 2 or 3 here and press Enter to kill that node. Repeat to restart it. No events are \
+                     lost.",
             )?;
         } else if !ephemeral {
             let process = process::id();
             print(&format!(
-                "  kill -9 {process}                                              # then start again: nothing is lost"
+                "  kill -9 {process}                                              # then restart; no events \
+                     are lost"
             ))?;
         }
         Ok(print("")?)
     }
 
-    /// Publishes on every tick and prints what the receiver got, until enough was delivered. Kills and starts nodes of
-    /// `cluster` as their numbers are typed.
+    /// Publishes an event on every tick and prints deliveries until enough events are delivered. Typing a node's number
+    /// kills or restarts that node in `cluster`.
     pub(super) async fn run(&mut self, mut cluster: Option<&mut DevCluster>) -> anyhow::Result<()> {
         let mut typed = cluster.as_ref().map(|_| typed_numbers());
         loop {
@@ -175,16 +178,15 @@ impl Console {
         }
     }
 
-    /// # Errors
-    /// If standard output is closed.
+    /// Prints the final counts.
     pub(super) fn farewell(&self, data_dir: &Path, ephemeral: bool) -> anyhow::Result<()> {
         print(&format!("\npublished {}, delivered {}", self.published, self.delivered))?;
         if self.receiver.missed() > 0 {
-            print(&format!("{} deliveries came too fast to be shown", self.receiver.missed()))?;
+            print(&format!("{} deliveries arrived too quickly to be shown", self.receiver.missed()))?;
         }
         if !ephemeral {
             let directory = data_dir.display();
-            print(&format!("events are in {directory}; start again and delivery goes on where it was"))?;
+            print(&format!("events are stored in {directory}; delivery resumes on the next run"))?;
         }
         Ok(())
     }
@@ -203,7 +205,7 @@ impl Console {
                 self.published += 1;
                 self.remember(id, started);
             }
-            Err(error) => print(&format!("{}  refused    {EVENT_TYPE}  {error:#}", clock()))?,
+            Err(error) => print(&format!("{}  rejected   {EVENT_TYPE}  {error:#}", clock()))?,
         }
         Ok(())
     }
@@ -212,12 +214,12 @@ impl Console {
         let accepted = (200..300).contains(&received.status);
         let known = self.published_at.get(&received.id);
         let latency = known.map_or(String::new(), |at| {
-            format!(" {} after publish", milliseconds(received.at.saturating_duration_since(*at)))
+            format!(", {} after publish", milliseconds(received.at.saturating_duration_since(*at)))
         });
         let word = if accepted { "delivered" } else { "attempted" };
-        let again = if received.duplicate { "  (again: at least once)" } else { "" };
+        let again = if received.duplicate { "  (duplicate)" } else { "" };
         print(&format!(
-            "{}  {word}  {}  {}  answered {}{latency}{again}",
+            "{}  {word}  {}  {}  HTTP {}{latency}{again}",
             clock(),
             received.event_type,
             received.id,
@@ -245,7 +247,7 @@ fn known_sample(received: &ReceivedEvent) -> bool {
     received.event_type == EVENT_TYPE
 }
 
-/// The next number; never without anybody who types.
+/// Returns the next typed number. Never completes if `typed` is `None`.
 async fn next(typed: Option<&mut mpsc::Receiver<usize>>) -> Option<usize> {
     match typed {
         Some(typed) => typed.recv().await,

@@ -1,9 +1,8 @@
-//! The receiver that `fanfare dev` delivers to: real HTTP, told to fail, hang and recover while it runs.
+//! The webhook receiver for `fanfare dev`, which can be made to fail, hang and recover at run time.
 //!
-//! `POST /webhook` takes CloudEvents JSON, one object or an array, and answers as the mode says. The mode is
-//! switched by `POST /control/ok`, `/control/hang` and `/control/fail?status=503`; `GET /control` shows it. What
-//! arrives is told through a bounded channel; an observer that is too slow misses events but never delays an
-//! answer.
+//! `POST /webhook` accepts a CloudEvents JSON object or array and responds according to the current mode. `POST
+//! /control/ok`, `/control/hang` and `/control/fail?status=503` set the mode, and `GET /control` returns it. Events are
+//! reported through a bounded channel, so a slow observer misses events but never delays a response.
 
 mod recent_ids;
 mod routes;
@@ -26,7 +25,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 pub(crate) use self::state::ReceivedEvent;
 use self::{
     recent_ids::RecentIds,
-    state::{AnswerMode, ReceiverState},
+    state::{ReceiverState, ResponseMode},
 };
 use crate::http_server::HttpServer;
 
@@ -41,12 +40,12 @@ pub(crate) struct DevReceiver {
 }
 
 impl DevReceiver {
-    /// Serves `listener` until `cancel`, on `tasks`.
+    /// Serves `listener` on `tasks` until `cancel` is cancelled.
     pub(crate) fn start(listener: TcpListener, tasks: &TaskTracker, cancel: CancellationToken) -> Self {
         let (observer, events) = mpsc::channel(OBSERVED_MAX);
         let address = listener.local_addr().expect("a bound listener has an address");
         let state = Arc::new(ReceiverState {
-            mode: watch::Sender::new(AnswerMode::Ok),
+            mode: watch::Sender::new(ResponseMode::Ok),
             observer,
             missed: AtomicU64::new(0),
             seen: RecentIds::default(),
@@ -61,7 +60,7 @@ impl DevReceiver {
         Self { address, events, state }
     }
 
-    /// Events that arrived faster than they were taken by [`DevReceiver::next`], and are missing there.
+    /// Returns the number of events that were dropped because [`DevReceiver::next`] was not called often enough.
     pub(crate) fn missed(&self) -> u64 {
         self.state.missed.load(Ordering::Relaxed)
     }
@@ -70,7 +69,7 @@ impl DevReceiver {
         self.address
     }
 
-    /// The next event that arrived; none once the receiver has stopped. Cancel safe.
+    /// Returns the next received event, or `None` once the receiver has stopped. This method is cancel safe.
     pub(crate) async fn next(&mut self) -> Option<ReceivedEvent> {
         self.events.recv().await
     }

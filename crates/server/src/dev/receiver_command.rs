@@ -1,4 +1,4 @@
-//! `fanfare receiver`: the receiver of dev mode alone, for brokers that run elsewhere.
+//! `fanfare receiver`, which runs the dev receiver on its own, for use with a separately started node.
 
 use std::net::SocketAddr;
 
@@ -12,26 +12,23 @@ use super::{
 };
 use crate::process::{shutdown::StopSignals, terminal};
 
-/// Start the receiver of `fanfare dev` alone: it prints the events that sinks send to it, and fails when it is told to
+/// Run a test webhook receiver that prints events and can simulate failures
 ///
-/// Sinks send to http://HOST:PORT/webhook. POST /control/fail?status=503, /control/hang and /control/ok say how it answers
-/// from then on.
+/// Point a sink at http://HOST:PORT/webhook. To change how the receiver responds, send a POST request to
+/// /control/fail?status=503, /control/hang or /control/ok.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReceiverCommand {
-    /// Address to listen on.
+    /// Address to listen on
     #[arg(long, default_value = "127.0.0.1:7079")]
     listen: SocketAddr,
 }
 
-/// Runs until interrupted.
-///
-/// # Errors
-/// If the address cannot be listened on, or standard output fails.
+/// Runs until it is interrupted.
 pub(crate) async fn run(command: ReceiverCommand) -> anyhow::Result<()> {
     let address = command.listen;
     let listener = TcpListener::bind(address)
         .await
-        .with_context(|| format!("listen on {address}; choose another address with --listen"))?;
+        .with_context(|| format!("cannot listen on {address}; choose another address with --listen"))?;
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
     let mut receiver = DevReceiver::start(listener, &tasks, stop.clone());
     let mut signals = StopSignals::install_with_hangup();
@@ -49,8 +46,8 @@ pub(crate) async fn run(command: ReceiverCommand) -> anyhow::Result<()> {
 async fn show_all(receiver: &mut DevReceiver) -> anyhow::Result<()> {
     while let Some(received) = receiver.next().await {
         let ReceivedEvent { id, event_type, status, duplicate, .. } = received;
-        let again = if duplicate { "  (again: at least once)" } else { "" };
-        terminal::print(&format!("{}  {event_type}  {id}  answered {status}{again}", clock()))?;
+        let again = if duplicate { "  (duplicate)" } else { "" };
+        terminal::print(&format!("{}  {event_type}  {id}  HTTP {status}{again}", clock()))?;
     }
     Ok(())
 }

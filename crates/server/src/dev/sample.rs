@@ -1,6 +1,6 @@
-//! The sample of dev mode: a paid order, its schema, the subscription that delivers it, and a source of events.
+//! The sample schema, event type, sink, subscription and events of dev mode.
 //!
-//! Registered through the public API, so that it is also the shortest example of how to use it.
+//! Everything is created through the public API, so this module is also a short example of using it.
 
 use std::{
     net::SocketAddr,
@@ -29,20 +29,20 @@ pub(super) const EVENT_TYPE: &str = "com.acme.order.paid";
 const SCHEMA_ID: &str = "Acme.OrderPaid";
 const SCHEMA: &str = include_str!("order_paid.schema.json");
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Pause before a node that does not serve yet is asked again.
+/// The delay between attempts to reach a node that is still starting.
 const RETRY: Duration = Duration::from_millis(50);
 const DESCRIPTION: &str = "built-in receiver of fanfare dev";
 
-/// The registered sample and connections to publish it.
+/// The sample subscription and the clients that publish to it.
 pub(super) struct SampleLoad {
     pub(super) subscription: String,
-    /// One for each node; the first that answers is used until it fails.
+    /// One client per node. The first is used until it fails.
     clients: Vec<Client>,
     published: u64,
 }
 
 impl SampleLoad {
-    /// Registers what is not there yet, and points the sink at `destination`.
+    /// Creates any missing sample resources and points the sink at `destination`.
     pub(super) async fn register(
         nodes: &[SocketAddr],
         key: &Secret,
@@ -53,24 +53,25 @@ impl SampleLoad {
             clients.push(connect(*node, key).await?);
         }
         let client = &clients[0];
-        register_type(client).await.context("register the sample event type")?;
-        let sink = register_sink(client, destination).await.context("register the receiver")?;
-        let subscription = register_subscription(client, sink).await.context("subscribe the receiver")?;
+        register_type(client).await.context("cannot register the sample event type")?;
+        let sink = register_sink(client, destination).await.context("cannot create the sample sink")?;
+        let subscription =
+            register_subscription(client, sink).await.context("cannot create the sample subscription")?;
         Ok(Self { subscription, clients, published: 0 })
     }
 
-    /// Publishes the next sample event; gives its id and where it was committed.
+    /// Publishes the next sample event. Returns its ID and the response.
     pub(super) async fn publish(&mut self) -> anyhow::Result<(String, PublishResponse)> {
         self.published += 1;
         let id = uuid::Uuid::now_v7().to_string();
         let event = event(&id, self.published);
-        // With the same id: a node that fails may have committed the event.
+        // Retry with the same ID, because the failed node may have committed the event.
         for _ in 1..self.clients.len() {
             match self.clients[0].publish(event.clone()).await {
                 Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Aborted) => {
                     self.clients.rotate_left(1);
                 }
-                answer => return Ok((id, answer?)),
+                outcome => return Ok((id, outcome?)),
             }
         }
         let response = self.clients[0].publish(event).await?;
@@ -78,7 +79,7 @@ impl SampleLoad {
     }
 }
 
-/// Waits until the node serves: of a cluster that is being founded, some seconds.
+/// Connects and waits until the node serves requests. This takes a few seconds while a cluster bootstraps.
 async fn connect(node: SocketAddr, key: &Secret) -> anyhow::Result<Client> {
     let options = || Options {
         addr: format!("http://{node}"),
@@ -95,7 +96,7 @@ async fn connect(node: SocketAddr, key: &Secret) -> anyhow::Result<Client> {
         };
         match connected.await {
             Err(_) if Instant::now() < deadline => sleep(RETRY).await,
-            answer => return answer,
+            outcome => return outcome,
         }
     }
 }

@@ -1,45 +1,44 @@
-//! The process's limit of open files: raised as far as the system lets it, and compared with what the configuration
-//! may need, so that a node fails at its start and not when it is busy.
+//! Raises the open file limit and checks it against the configuration, so that a limit that is too low causes a failure
+//! at startup rather than under load.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::config::Config;
 
-/// Standard streams, the runtime, the catalog's view, locks, look-ups of names, and the log's reserve.
+/// Descriptors for the standard streams, the runtime, the catalog view, locks, DNS lookups and the log's reserve.
 const OTHERS: u64 = 128;
-/// Files of a log beside its retained segments: the newest, the next, one that is freed.
+/// The segments that a log has in addition to its retained ones: the active one, the next one and one being freed.
 const LOG_SEGMENTS_MIN: u64 = 3;
 /// A segment and its secondary index.
 const SEGMENT_FILES: u64 = 2;
 
-/// Raises the soft limit of open files to the hard one. Returns the limit that holds then.
+/// Raises the soft open file limit to the hard limit. Returns the resulting limit.
 pub(crate) fn raise() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     if let Err(error) = raised {
-        tracing::warn!(%error, "failed to raise the limit of open files; the limit stays as it is");
+        tracing::warn!(%error, "failed to raise the open file limit; keeping the current limit");
         return current.unwrap_or(u64::MAX);
     }
     maximum.unwrap_or(u64::MAX)
 }
 
-/// # Errors
-/// If the configuration may need more open files than the process may have. The text names both, and the settings.
+/// Checks that `limit` covers the most files that the configuration can need.
 pub(crate) fn check(config: &Config, limit: u64) -> anyhow::Result<()> {
     let need = Need::of(config);
     let Need { clients, sinks, logs } = need;
     let needed = need.total();
     anyhow::ensure!(
         needed <= limit,
-        "the process may open {limit} files, and this configuration may need {needed}: {clients} connections of clients, \
-         {sinks} of sinks, {logs} files of logs, {OTHERS} others; raise the hard limit (ulimit -Hn, LimitNOFILE= of \
-         systemd, nofile of a container) to {needed}, or lower listen.connections_max, sinks.connections_max, \
-         publish.partitions or storage.retention_bytes"
+        "the open file limit is {limit}, but this configuration may need {needed} ({clients} client \
+             connections, {sinks} sink connections, {logs} log files and {OTHERS} others). Raise the hard limit \
+             to {needed} (ulimit -Hn, LimitNOFILE= in systemd, or nofile in a container), or lower \
+             listen.connections_max, sinks.connections_max, publish.partitions or storage.retention_bytes"
     );
     Ok(())
 }
 
-/// Upper bounds of open files, by their use.
+/// The maximum number of open files, by purpose.
 struct Need {
     clients: u64,
     sinks: u64,
@@ -71,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_low_a_limit_is_refused_with_the_numbers_and_the_way_out() {
+    fn low_limit_error_includes_the_numbers_and_the_fix() {
         let config = Config::default();
         let needed = Need::of(&config).total();
         assert!((4_000..12_000).contains(&needed), "{needed}");
@@ -83,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn soft_limit_is_raised_to_the_hard_one() {
+    fn soft_limit_is_raised_to_hard_limit() {
         let hard = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
         assert_eq!(raise(), hard);
         assert_eq!(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX), hard);

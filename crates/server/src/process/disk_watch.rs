@@ -1,21 +1,21 @@
-//! Ends a process whose disk has stalled: a follower, a leader and their clients would all wait for it without an end.
+//! Detects a stalled disk, so that the process can exit instead of blocking its peers and clients indefinitely.
 
 use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval};
 
-/// Interval between two looks at the disk.
-const LOOK: Duration = Duration::from_secs(1);
-/// A write that waits longer for the disk is not waited for any more. The log itself reports a stall after a second.
+/// How often the disk is checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The disk counts as stalled once a write has waited this long. The log reports a slow write after one second.
 pub(crate) const STALLED_MAX: Duration = Duration::from_secs(10);
 
-/// Returns when the oldest write has waited longer than [`STALLED_MAX`], with the time that it has waited.
-/// `oldest_unsynced` tells how long the oldest write that is not durable yet has been waiting.
+/// Completes when a write has waited longer than [`STALLED_MAX`], and returns the wait. `oldest_unsynced` returns the
+/// age of the oldest write that is not yet durable.
 pub(crate) async fn stalled(oldest_unsynced: impl Fn() -> Duration) -> Duration {
-    let mut look = interval(LOOK);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = interval(CHECK_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        look.tick().await;
+        ticks.tick().await;
         let waited = oldest_unsynced();
         if waited > STALLED_MAX {
             return waited;
@@ -30,9 +30,9 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn disk_that_stalls_for_ten_seconds_is_given_up_and_a_slow_one_is_not() {
+    async fn stalled_disk_is_detected_but_slow_disk_is_not() {
         let start = Instant::now();
-        // Slow for a minute, with an answer every nine seconds; then no answer at all.
+        // The disk completes a write every nine seconds for a minute, then stalls.
         let oldest = move || {
             let passed = start.elapsed();
             if passed < Duration::from_secs(63) {
@@ -42,7 +42,7 @@ mod tests {
             }
         };
         let waited = stalled(oldest).await;
-        assert!(waited > STALLED_MAX && waited <= STALLED_MAX + LOOK, "{waited:?}");
+        assert!(waited > STALLED_MAX && waited <= STALLED_MAX + CHECK_INTERVAL, "{waited:?}");
         assert!(start.elapsed() > Duration::from_secs(73), "{:?}", start.elapsed());
     }
 }

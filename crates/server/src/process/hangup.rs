@@ -1,19 +1,19 @@
-//! SIGHUP: read again what may change while the node runs.
+//! Reloads the TLS certificate on SIGHUP.
 
 use std::convert::Infallible;
 
 use fanfare_tls::NodeCertificate;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Hangups of this process, which do not end it from now on.
+/// Installs a SIGHUP handler, so that the signal no longer terminates the process.
 ///
 /// # Panics
-/// If the process may not install signal handlers.
+/// If the handler cannot be installed.
 pub(crate) fn hangups() -> Signal {
     signal(SignalKind::hangup()).expect("signal handlers can be installed")
 }
 
-/// Reloads the certificate at each hangup.
+/// Reloads the certificate on every SIGHUP.
 pub(crate) async fn reload_at(mut hangups: Signal, certificate: Option<&NodeCertificate>) -> Infallible {
     loop {
         if hangups.recv().await.is_none() {
@@ -22,7 +22,9 @@ pub(crate) async fn reload_at(mut hangups: Signal, certificate: Option<&NodeCert
         match certificate {
             Some(certificate) => certificate.reload(),
             None => {
-                tracing::info!("got SIGHUP: there is no certificate to reload; other settings need a restart")
+                tracing::info!(
+                    "received SIGHUP, but there is no certificate to reload; other settings require a restart"
+                )
             }
         }
     }

@@ -1,7 +1,7 @@
-//! Compares two versions of a schema in a process of its own.
+//! Compares two schema versions in a child process.
 //!
-//! The algebra of schemas has no limit of time or of recursion, and cannot be interrupted. A tenant's document may end the child,
-//! and never the node.
+//! The comparison has no time or recursion limit and cannot be interrupted. A hostile document can therefore crash the
+//! child, but not the node.
 
 use std::{
     env,
@@ -16,9 +16,9 @@ use fanfare_model::Compatibility;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 
-/// The command that the child runs.
+/// The hidden subcommand that the child runs.
 pub(crate) const COMMAND: &str = "compare-schemas";
-/// Processor time of one comparison. Ordinary ones take milliseconds.
+/// The CPU time limit for one comparison. Typical comparisons take milliseconds.
 const SECONDS_MAX: u64 = 2;
 
 #[derive(Serialize, Deserialize)]
@@ -28,40 +28,41 @@ struct Comparison {
     new: String,
 }
 
-/// As [`check_compatibility`]; a comparison that does not end leaves the question open. Blocking.
+/// Runs [`check_compatibility`] in a child process and blocks until it exits. If the child fails, the result is
+/// undecided.
 pub(crate) fn check(promise: Compatibility, old: &str, new: &str) -> Result<(), IncompatibleVersions> {
     if promise == Compatibility::None {
         return Ok(());
     }
-    ask_child(&Comparison { promise, old: old.to_owned(), new: new.to_owned() }).unwrap_or_else(|error| {
+    run_in_child(&Comparison { promise, old: old.to_owned(), new: new.to_owned() }).unwrap_or_else(|error| {
         tracing::warn!(
             error = format!("{error:#}"),
-            "failed to compare two versions of a schema; the new one is refused"
+            "failed to compare two schema versions; rejecting the new version"
         );
         Err(IncompatibleVersions::undecided(promise))
     })
 }
 
-fn ask_child(comparison: &Comparison) -> anyhow::Result<Result<(), IncompatibleVersions>> {
-    // The link leads to the running program also after an upgrade has replaced its file.
-    let program =
+fn run_in_child(comparison: &Comparison) -> anyhow::Result<Result<(), IncompatibleVersions>> {
+    // This link points to the running binary even after an upgrade has replaced its file.
+    let binary =
         if cfg!(target_os = "linux") { PathBuf::from("/proc/self/exe") } else { env::current_exe()? };
-    let mut command = Command::new(program);
+    let mut command = Command::new(binary);
     command.arg(COMMAND).env_clear().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let question = serde_json::to_vec(comparison)?;
-    let mut child = command.spawn().context("start a process")?;
-    let asked = child.stdin.take().expect("it is piped").write_all(&question);
-    let answer = child.wait_with_output()?;
+    let input = serde_json::to_vec(comparison)?;
+    let mut child = command.spawn().context("cannot start the child process")?;
+    let written = child.stdin.take().expect("stdin is piped").write_all(&input);
+    let output = child.wait_with_output()?;
     ensure!(
-        answer.status.success(),
-        "it needs more than {SECONDS_MAX} s or too deep a stack ({})",
-        answer.status
+        output.status.success(),
+        "the comparison took more than {SECONDS_MAX} s or overflowed the stack ({})",
+        output.status
     );
-    asked?;
-    Ok(serde_json::from_slice(&answer.stdout)?)
+    written?;
+    Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-/// The child: reads one comparison, and writes its result.
+/// The child's entry point. Reads one comparison from standard input and writes the result to standard output.
 pub(crate) fn run() -> anyhow::Result<()> {
     for (resource, max) in [(Resource::Cpu, SECONDS_MAX), (Resource::Core, 0)] {
         setrlimit(resource, Rlimit { current: Some(max), maximum: Some(max) })?;

@@ -1,4 +1,4 @@
-//! The signals that stop the process.
+//! Shutdown signals.
 
 use std::{future::Future, process};
 
@@ -6,47 +6,46 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::process::hangup::hangups;
 
-/// SIGINT and SIGTERM, caught from here on: none is missed between two waits.
+/// Handlers for SIGINT and SIGTERM. A signal that arrives between two waits is not lost.
 pub(crate) struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
-    /// None while a hangup means something else.
+    /// `None` if SIGHUP does not trigger a shutdown.
     hangup: Option<Signal>,
 }
 
 impl StopSignals {
+    /// Installs the handlers.
+    ///
     /// # Panics
-    /// If the process may not install signal handlers, which leaves no way to stop it in order.
+    /// If they cannot be installed, which would make a graceful shutdown impossible.
     pub(crate) fn install() -> Self {
         let install = |kind| signal(kind).expect("signal handlers can be installed");
         let (interrupt, terminate) = (install(SignalKind::interrupt()), install(SignalKind::terminate()));
         Self { interrupt, terminate, hangup: None }
     }
 
-    /// SIGHUP, too: the terminal that the process belongs to was closed.
-    ///
-    /// # Panics
-    /// As [`Self::install`].
+    /// Like [`Self::install`], but also shuts down on SIGHUP, which is sent when the terminal closes.
     pub(crate) fn install_with_hangup() -> Self {
         Self { hangup: Some(hangups()), ..Self::install() }
     }
 
-    /// Resolves at the next signal.
+    /// Waits for the next signal.
     pub(crate) async fn requested(&mut self) {
         let signal = self.next().await;
-        tracing::info!("{signal}: stopping; a second signal ends the process at once");
+        tracing::info!("{signal}: stopping; send a second signal to exit immediately");
     }
 
-    /// Runs `stop` to its end, unless another signal ends the process: all that was acknowledged is on disk, and events
-    /// whose requests were under way are delivered again.
+    /// Runs `stop` to completion, unless a second signal exits the process first. That is safe because acknowledged
+    /// events are on disk and in-flight deliveries are retried.
     pub(crate) async fn stop(mut self, stop: impl Future<Output = ()>) {
         tokio::select! {
             biased;
             () = stop => {}
             signal = self.next() => {
                 tracing::warn!(
-                    "{signal} again: ending at once; nothing acknowledged is lost, requests under way are repeated after \
-                     the next start"
+                    "{signal} again: exiting immediately; acknowledged events are safe, and in-flight \
+                         deliveries are retried after a restart"
                 );
                 process::exit(signal.exit_code());
             }
@@ -62,7 +61,7 @@ impl StopSignals {
     }
 }
 
-/// Never ends without a signal to wait for.
+/// Waits for the signal. Never completes if `signal` is `None`.
 async fn received(signal: &mut Option<Signal>) {
     match signal {
         Some(signal) => drop(signal.recv().await),
@@ -78,7 +77,7 @@ enum StopSignal {
 }
 
 impl StopSignal {
-    /// As shells tell the death by a signal.
+    /// Returns 128 plus the signal number, following the shell convention.
     fn exit_code(self) -> i32 {
         match self {
             Self::Interrupt => 130,

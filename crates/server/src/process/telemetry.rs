@@ -1,4 +1,4 @@
-//! Log lines: where they go and in what form. The one global of the process besides the crypto provider.
+//! Log output and format. The subscriber and the crypto provider are the only global state in the process.
 
 use std::io::{self, IsTerminal};
 
@@ -6,20 +6,20 @@ use tracing_subscriber::EnvFilter;
 
 use crate::config::{LogFormat, TelemetryConfig};
 
-/// Installs the subscriber. Lines go to standard error; standard output belongs to the command.
+/// Installs the subscriber. Logs go to standard error, because standard output is reserved for command output.
 ///
 /// # Errors
-/// If `telemetry.log` is not a filter.
+/// If `telemetry.log` is not a valid filter.
 pub(crate) fn install(telemetry: &TelemetryConfig) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(&telemetry.log).map_err(|error| {
-        anyhow::anyhow!("telemetry.log = {:?}: {error}; write a level such as info", telemetry.log)
+        anyhow::anyhow!("telemetry.log = {:?}: {error}; use a log level such as info", telemetry.log)
     })?;
     let terminal = io::stderr().is_terminal();
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(io::stderr)
         .with_ansi(terminal)
-        // It would report a closed standard error on standard error, and panic.
+        // Otherwise the subscriber would report a closed standard error on standard error, and panic.
         .log_internal_errors(false);
     match telemetry.log_format {
         LogFormat::Json => builder.json().init(),

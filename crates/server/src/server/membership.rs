@@ -1,5 +1,5 @@
-//! The node's place in its cluster: settled before anything of the data directory is used, so that no node ever votes in
-//! two clusters, or for a second time after its data was lost.
+//! Establishes the node's cluster membership before its data is used. This ensures that a node never votes in two
+//! clusters, and never votes again after losing its data.
 
 use std::sync::Arc;
 
@@ -17,27 +17,24 @@ use crate::{
     data_directory::{self, Contents, store},
 };
 
-/// Kept in the data directory since all founders were members of its cluster. Holds the list of them.
-const FOUNDED: &str = "founders";
-const FOUNDED_VERSION: u32 = 1;
+/// The file that lists the initial members. It is written once all of them have joined the cluster.
+const MEMBERS_FILE: &str = "founders";
+const MEMBERS_FILE_VERSION: u32 = 1;
 
-/// The store of a node, and the host that connects the node with its peers, whose environment has the time of the cluster.
+/// The node's store, and the host that connects it to its peers. The host's environment uses the cluster clock.
 pub(crate) struct Membership {
     pub(crate) store: Store,
     pub(crate) host: Host,
-    /// The cluster's first nodes; empty of a node that is alone.
+    /// The initial members. Empty in a single-node deployment.
     pub(crate) founders: Vec<Member>,
-    /// The connections to them; none of a node that is alone.
+    /// The peer transport, or `None` in a single-node deployment.
     pub(crate) peers: Option<TcpTransport>,
-    /// The certificate that this node shows to its peers, if it has one.
+    /// The certificate that this node presents to its peers, if any.
     pub(crate) certificate: Option<Arc<NodeCertificate>>,
 }
 
 impl Membership {
-    /// The place that the configuration gives to the node.
-    ///
-    /// # Errors
-    /// As [`Self::alone`] and [`Self::of_cluster`].
+    /// Opens the store as a single node or as a cluster member, depending on the configuration.
     pub(crate) async fn find(
         config: &Config,
         environment: Environment,
@@ -45,27 +42,25 @@ impl Membership {
         stop: CancellationToken,
     ) -> anyhow::Result<Self> {
         match config.cluster.founders()? {
-            None => Self::alone(config, environment),
+            None => Self::single_node(config, environment),
             Some(founders) => Self::of_cluster(config, founders, environment, tasks, stop).await,
         }
     }
 
-    /// A node alone, as `fanfare init` founds it.
-    ///
-    /// # Errors
-    /// If the directory cannot be opened, or is that of a member of a cluster.
-    fn alone(config: &Config, environment: Environment) -> anyhow::Result<Self> {
+    /// Opens a single-node deployment. Fails if the directory belongs to a cluster member.
+    fn single_node(config: &Config, environment: Environment) -> anyhow::Result<Self> {
         let store = store::open(config)?;
-        check_alone(&store)?;
+        check_single_node(&store)?;
         let host = Host::without_peers(store.clone(), environment);
         Ok(Self { store, host, founders: Vec::new(), peers: None, certificate: None })
     }
 
-    /// One of the first nodes of a cluster, which this founds with the others if they have not done so. Waits for them.
-    /// Peers are served until `stop`.
+    /// Opens a cluster member. If the cluster is new, waits for the other initial members and bootstraps it with them.
+    /// Serves peers until `stop` is cancelled.
     ///
     /// # Errors
-    /// If the port is taken, the directory cannot be opened or belongs elsewhere, or the cluster stands without this node.
+    /// If the port is in use, the directory cannot be opened or belongs to another node, or the cluster already exists
+    /// without this node.
     async fn of_cluster(
         config: &Config,
         founders: Founders,
@@ -100,15 +95,16 @@ impl Membership {
         };
         let store = match store {
             Some(store) => store,
-            None => make_store(config, &founding).await?,
+            None => create_store(config, &founding).await?,
         };
         let own = store.identity();
         if !matches!(standing, FounderStanding::Founded(_)) {
             founding.complete(own).await?;
             let (store, list) = (store.clone(), addresses(&founders));
-            // Before any group is opened: from then on this node's data is missed if it is lost.
-            spawn_blocking(move || store.save_file(FOUNDED, FOUNDED_VERSION, list.as_bytes())).await??;
-            tracing::info!(node = own.node, "the cluster is founded");
+            // Save this before opening any Raft group. From then on, losing this node's data matters to the cluster.
+            spawn_blocking(move || store.save_file(MEMBERS_FILE, MEMBERS_FILE_VERSION, list.as_bytes()))
+                .await??;
+            tracing::info!(node = own.node, "bootstrapped the cluster");
         }
         transport.stand_as(FounderStanding::Founded(own));
         let catch_up_bytes = config.cluster.catch_up_bytes.0.try_into().ok();
@@ -119,7 +115,7 @@ impl Membership {
     }
 }
 
-/// The certificate for other nodes; none if they speak without TLS.
+/// Loads the peer certificate. Returns `None` if peer TLS is off.
 fn peer_certificate(
     config: &Config,
     environment: &Environment,
@@ -130,61 +126,60 @@ fn peer_certificate(
     Ok(loaded.transpose()?.map(Arc::new))
 }
 
-/// TLS between nodes as it is configured.
+/// Builds the TLS configuration for peer connections.
 fn peer_tls(config: &Config, certificate: Arc<NodeCertificate>) -> anyhow::Result<PeerTls> {
     let settings = &config.cluster.tls;
     let tls = MutualTls::new(certificate, &settings.authorities).context("cluster.tls.authorities")?;
     Ok(PeerTls { tls, is_strict: settings.mode == PeerTlsMode::Strict })
 }
 
-/// Refuses the directory of a member of a cluster, which has no leader alone.
-///
-/// # Errors
-/// If it is one, or its files cannot be read.
-fn check_alone(store: &Store) -> anyhow::Result<()> {
-    let Some((_, list)) = store.load_file(FOUNDED)? else { return Ok(()) };
+/// Rejects a cluster member's directory, because it could never elect a leader without its peers.
+fn check_single_node(store: &Store) -> anyhow::Result<()> {
+    let Some((_, list)) = store.load_file(MEMBERS_FILE)? else { return Ok(()) };
     bail!(
-        "the data directory is that of a member of a cluster: give cluster.initial_peers and cluster.address as they were, \
-         {}",
+        "the data directory belongs to a cluster member. Set cluster.initial_peers and cluster.address to \
+             their original values. The initial members are {}",
         String::from_utf8_lossy(&list)
     )
 }
 
 fn standing_of(store: &Store, founders: &Founders) -> anyhow::Result<FounderStanding> {
     let own = store.identity();
-    // A node in a lost one's place may have any address.
+    // A replacement node can have any address.
     ensure!(
         founders.number() == Some(own.node) || !Founders::is_founder(own.node),
-        "the data directory is that of node {}, and by cluster.initial_peers {} is not its address: give the list and the \
-         address as they were",
+        "the data directory belongs to node {}, but {} is not that node's address in cluster.initial_peers. \
+             Set cluster.initial_peers and cluster.address to their original values",
         own.node,
         founders.address()
     );
-    let Some((_, list)) = store.load_file(FOUNDED)? else {
+    let Some((_, list)) = store.load_file(MEMBERS_FILE)? else {
         let is_used = DiskFileSystem.list(&store.dir().join("logs"))?.iter().any(|log| !log.is_empty());
         ensure!(
             !is_used,
-            "the data directory is that of a node alone: a cluster is founded with empty directories only"
+            "the data directory belongs to a single-node deployment. Bootstrapping a cluster requires empty \
+                 data directories"
         );
         return Ok(FounderStanding::Member(own));
     };
     let (list, configured) = (String::from_utf8_lossy(&list), addresses(founders));
     ensure!(
         list == configured,
-        "cluster.initial_peers names {configured}, and the cluster was founded by {list}"
+        "cluster.initial_peers lists {configured}, but the cluster was bootstrapped with {list}. Restore the \
+             original list"
     );
     Ok(FounderStanding::Founded(own))
 }
 
-async fn make_store(config: &Config, founding: &Founding) -> anyhow::Result<Store> {
+async fn create_store(config: &Config, founding: &Founding) -> anyhow::Result<Store> {
     let place = founding.place().await?;
     let (directory, segment_bytes) = (config.node.data_dir.clone(), config.storage.segment_bytes.0);
     let environment = founding.environment.clone();
-    let made = spawn_blocking(move || {
+    let created = spawn_blocking(move || {
         let fs: Arc<dyn FileSystem> = Arc::new(DiskFileSystem);
         Store::create(&environment, &fs, &directory, segment_bytes, place)
     });
-    made.await??;
+    created.await??;
     store::open(config)
 }
 

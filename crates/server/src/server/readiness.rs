@@ -1,4 +1,4 @@
-//! Readiness of the node for its job: looked at every second, logged when it changes, and told to health checks.
+//! Checks the node's readiness every second, logs changes, and publishes the result to health checks.
 
 use std::{fmt, time::Duration};
 
@@ -14,10 +14,10 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// True from when this node has once shown everything that its cluster had acknowledged, which takes a majority of the nodes.
-/// Runs on `tasks` until `stop`.
+/// Returns a flag that becomes true once this node has caught up with everything that its cluster had acknowledged.
+/// That requires a quorum. The task runs on `tasks` until `stop` is cancelled.
 pub(crate) fn follow_catch_up(
     catalog: Catalog,
     directory: Directory,
@@ -27,7 +27,7 @@ pub(crate) fn follow_catch_up(
     let (has_caught_up, watched) = watch::channel(false);
     tasks.spawn(stop.run_until_cancelled_owned(async move {
         catch_up(&catalog, &directory).await;
-        tracing::info!("the node has caught up with what was acknowledged before its start");
+        tracing::info!("the node has caught up with all writes acknowledged before startup");
         has_caught_up.send_replace(true);
     }));
     watched
@@ -35,24 +35,25 @@ pub(crate) fn follow_catch_up(
 
 async fn catch_up(catalog: &Catalog, directory: &Directory) {
     while catalog.ensure_linearizable().await.is_err() {
-        sleep(LOOK_INTERVAL).await;
+        sleep(CHECK_INTERVAL).await;
     }
     let partitions: Vec<_> = directory.watch().borrow().keys().copied().collect();
     for partition in partitions {
-        // Each try waits for a while itself. One that is on other nodes, or is moved there meanwhile, is theirs to recover.
+        // Each call waits for a while, so this does not spin. Partitions that are on other nodes, or move there, are
+        // skipped.
         while matches!(directory.recovered(partition).await, Err(RouteError::Recovering { .. })) {}
     }
 }
 
-/// The parts of the node that its readiness depends on.
+/// The components that readiness depends on.
 pub(crate) struct ReadinessProbe {
     pub(crate) store: Store,
     pub(crate) directory: Directory,
-    /// Events are refused while less is free.
+    /// Events are rejected while the free space is below this value.
     pub(crate) disk_reserve_bytes: u64,
 }
 
-/// Reason why the node refuses events.
+/// A reason why the node rejects events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Obstacle {
     DiskFull,
@@ -65,28 +66,28 @@ impl fmt::Display for Obstacle {
             Self::DiskFull => f.write_str("the disk is full"),
             Self::NoLeader { partitions } => {
                 let partitions: Vec<String> = partitions.iter().map(ToString::to_string).collect();
-                write!(f, "no leader is known of {}", partitions.join(", "))
+                write!(f, "no known leader for {}", partitions.join(", "))
             }
         }
     }
 }
 
 impl ReadinessProbe {
-    /// Keeps `readiness` true to the node, until `stopped`; the node tells nobody to come from `stopping` on.
+    /// Updates `readiness` until `stopping` is cancelled, then reports `Stopping` until `stopped` is cancelled.
     pub(crate) async fn run(
         self,
         readiness: watch::Sender<Readiness>,
         stopping: CancellationToken,
         stopped: CancellationToken,
     ) {
-        let mut looks = interval(LOOK_INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = interval(CHECK_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut known = Vec::new();
         loop {
             tokio::select! {
                 biased;
                 () = stopping.cancelled() => break,
-                _ = looks.tick() => {}
+                _ = ticks.tick() => {}
             }
             let now = self.obstacles();
             if now != known {
@@ -94,9 +95,9 @@ impl ReadinessProbe {
                 known = now;
             }
             let is_ready = known.is_empty();
-            tell(&readiness, if is_ready { Readiness::Ready } else { Readiness::RefusesEvents });
+            publish(&readiness, if is_ready { Readiness::Ready } else { Readiness::RejectsEvents });
         }
-        tell(&readiness, Readiness::Stopping);
+        publish(&readiness, Readiness::Stopping);
         stopped.cancelled().await;
     }
 
@@ -111,13 +112,13 @@ impl ReadinessProbe {
     }
 }
 
-/// None of a partition on other nodes, whose leader is known.
+/// Returns the local replica's role, or `None` if the partition is hosted on other nodes.
 fn role(location: &Location) -> Option<Role> {
     location.local().map(|partition| *partition.role().borrow())
 }
 
-/// Partitions that take no events and may again by themselves. One that failed stays closed until its damage is mended:
-/// it does not take the others' accounts with it, unless there are no others.
+/// Returns the partitions that have no leader but can recover automatically. A failed partition stays closed until it
+/// is repaired, so it is included only if all have failed. Otherwise it would take unaffected accounts offline.
 fn leaderless(roles: &[(PartitionId, Option<Role>)]) -> Vec<PartitionId> {
     let all_failed = roles.iter().all(|(_, role)| *role == Some(Role::Failed));
     let is_leaderless = |role: &Option<Role>| match role {
@@ -130,17 +131,17 @@ fn leaderless(roles: &[(PartitionId, Option<Role>)]) -> Vec<PartitionId> {
 
 fn log_change(obstacles: &[Obstacle]) {
     if obstacles.is_empty() {
-        tracing::info!("the node takes events again; health checks answer SERVING");
+        tracing::info!("the node is accepting events again; health checks report SERVING");
     } else {
         let reasons: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
         tracing::warn!(
             reasons = reasons.join("; "),
-            "the node refuses events; health checks answer NOT_SERVING until that is over"
+            "the node is rejecting events; health checks report NOT_SERVING"
         );
     }
 }
 
-fn tell(readiness: &watch::Sender<Readiness>, now: Readiness) {
+fn publish(readiness: &watch::Sender<Readiness>, now: Readiness) {
     readiness.send_if_modified(|known| std::mem::replace(known, now) != now);
 }
 
@@ -149,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_damaged_partition_does_not_take_the_others_out_of_service() {
+    fn failed_partition_does_not_make_node_unready() {
         let leader = Some(Role::Leader { term: 1 });
         let check = |roles: &[Option<Role>], expected: &[u16]| {
             let roles: Vec<_> = (0..).map(PartitionId::events).zip(roles.iter().copied()).collect();

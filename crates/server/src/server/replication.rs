@@ -1,4 +1,4 @@
-//! The threads that replication has to itself in a cluster.
+//! The dedicated runtime for replication in a cluster.
 
 use std::io;
 
@@ -6,8 +6,8 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::config::Config;
 
-/// Runs Raft, the writers of partitions and the connections between nodes, so that no work for clients or sinks delays a heartbeat.
-/// A node alone has no heartbeats, and saves the passage between two runtimes.
+/// Runs Raft, the partition writers and the peer connections, so that client and sink work cannot delay a heartbeat. A
+/// single node has no heartbeats, so it avoids the cost of a second runtime.
 pub(super) struct ReplicationRuntime(Option<Runtime>);
 
 impl ReplicationRuntime {
@@ -24,7 +24,7 @@ impl ReplicationRuntime {
 
 impl Drop for ReplicationRuntime {
     fn drop(&mut self) {
-        // A plain drop waits for the threads, which a task of another runtime must not.
+        // Dropping a runtime blocks on its threads, which is not allowed inside another runtime's task.
         if let Some(own) = self.0.take() {
             own.shutdown_background();
         }

@@ -1,4 +1,4 @@
-//! A whole node as the client library sees it, with TLS and without.
+//! Tests a whole node through the client library, with and without TLS.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{config::ByteSize, data_directory::first_key};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const EVENT_BYTES: usize = 400 << 10;
-/// Together three times what a stream may have unanswered.
+/// In total, these events are three times the size of a stream's window.
 const EVENTS: u32 = 30;
 
 fn small(folder: &Path) -> Config {
@@ -59,7 +59,7 @@ async fn publish(mut stream: PublishStream, source: &str) {
     }
 }
 
-/// Numbers of the events of `source`, in the order in which they are stored.
+/// Returns the numbers of the events from `source`, in log order.
 fn numbers(stored: &[StoredEvent], source: &str) -> Vec<u32> {
     let events = stored.iter().filter_map(|stored| stored.event.as_ref());
     let of_source = events.filter(|event| event.source == source);
@@ -67,14 +67,14 @@ fn numbers(stored: &[StoredEvent], source: &str) -> Vec<u32> {
         .map(|event| {
             let number = event.id.parse().unwrap();
             let expected = EventBuilder::new("").bytes(data(number).into(), "").build().data;
-            assert!(event.data == expected, "event {number} of {source} has other data");
+            assert!(event.data == expected, "event {number} from {source} has the wrong data");
             number
         })
         .collect()
 }
 
 #[tokio::test]
-async fn streams_beyond_their_windows_arrive_whole_and_in_order_with_tls_and_without() {
+async fn streams_larger_than_window_arrive_in_order_with_and_without_tls() {
     let authority = Authority::new();
     for certified_by in [None, Some(&authority)] {
         let folder = TempDir::new().unwrap();
@@ -111,7 +111,7 @@ async fn streams_beyond_their_windows_arrive_whole_and_in_order_with_tls_and_wit
 }
 
 #[test]
-fn a_cluster_commits_while_the_runtime_of_its_clients_and_sinks_stands_still() {
+fn cluster_commits_while_main_runtime_is_blocked() {
     let [serving, calling] =
         [(); 2].map(|()| tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap());
     let folders = [(); 3].map(|()| TempDir::new().unwrap());

@@ -1,4 +1,4 @@
-//! A node whose sinks have secrets, looked at from outside: its answers, its log lines, its files.
+//! Checks that sink secrets do not leak through responses, log lines or file permissions.
 
 use std::{
     fmt::Debug,
@@ -31,11 +31,11 @@ use crate::{
 };
 
 const DEADLINE: Duration = Duration::from_secs(60);
-/// 24 bytes in base64, as a signing secret has them.
+/// 24 bytes in base64, the format of a signing secret.
 const SIGNING: &str = "Y2FuYXJ5LXNpZ25pbmctc2VjcmV0LTAx";
 const TWILIO: &str = "canary-twilio-token";
 
-/// Log lines of this thread, of every level.
+/// Captures this thread's log lines at every level.
 #[derive(Clone, Default)]
 struct Lines(Arc<Mutex<Vec<u8>>>);
 
@@ -75,7 +75,7 @@ fn sink(destination: &str, signing_secret: String) -> Sink {
     Sink { kind: Some(Kind::Webhook(webhook)), ..Sink::default() }
 }
 
-/// Drives what handles secrets; gives everything that was answered besides the creation itself.
+/// Exercises the operations that handle secrets. Returns every response except the one that creates the sink.
 async fn drive(client: &Client, receiver: TcpListener) -> Vec<String> {
     let destination = format!("http://{}/", receiver.local_addr().unwrap());
     let mut sinks = client.sinks();
@@ -104,8 +104,8 @@ async fn drive(client: &Client, receiver: TcpListener) -> Vec<String> {
         ..CloudEvent::default()
     };
     client.publish(event).await.unwrap();
-    // The attempt comes, signed, and fails when the connection is dropped.
-    drop(tokio::time::timeout(DEADLINE, receiver.accept()).await.expect("it is attempted").unwrap());
+    // The signed request arrives, and fails when the connection is dropped.
+    drop(tokio::time::timeout(DEADLINE, receiver.accept()).await.expect("delivery is attempted").unwrap());
     let shown = |answer: &dyn Debug| format!("{answer:?}");
     let wrong = Sink { id: id.clone(), ..sink(&destination, format!("whsec_{SIGNING}!")) };
     vec![
@@ -128,7 +128,7 @@ fn all_below(folder: &Path, found: &mut Vec<(String, u32)>) {
 }
 
 #[tokio::test]
-async fn secrets_of_sinks_are_not_shown_not_logged_and_not_readable_by_others() {
+async fn sink_secrets_are_not_returned_logged_or_readable_by_others() {
     restrict_umask();
     let lines = Lines::default();
     let writer = lines.clone();
@@ -150,7 +150,7 @@ async fn secrets_of_sinks_are_not_shown_not_logged_and_not_readable_by_others() 
     node.shutdown().await;
 
     let logged = String::from_utf8(lines.0.lock().clone()).unwrap();
-    assert!(logged.contains("TRACE"), "everything is logged that can be");
+    assert!(logged.contains("TRACE"), "trace logging is enabled");
     for secret in [SIGNING, TWILIO, key.as_str()] {
         let line = logged.lines().find(|line| line.contains(secret));
         assert_eq!(line, None, "a log line has {secret}");

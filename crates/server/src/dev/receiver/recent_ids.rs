@@ -1,4 +1,4 @@
-//! Which events were accepted lately: bounded, oldest forgotten first.
+//! A bounded set of recently accepted events. The oldest entry is evicted first.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -26,7 +26,7 @@ impl RecentIds {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).hashes.contains(&hash)
     }
 
-    /// Remembers an event; true if it was already known.
+    /// Records an event. Returns true if it was already recorded.
     pub(super) fn insert(&self, source: &str, id: &str) -> bool {
         let hash = self.hasher.hash_one((source, id));
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_is_forgotten_first_and_memory_is_bounded() {
+    fn oldest_id_is_evicted_when_full() {
         let seen = RecentIds::default();
         for number in 0..=SEEN_MAX {
             assert!(!seen.insert("/a", &number.to_string()));

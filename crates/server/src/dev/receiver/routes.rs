@@ -15,13 +15,13 @@ use axum::{
 use http::StatusCode;
 use serde::Deserialize;
 
-use super::state::{AnswerMode, ReceivedEvent, ReceiverState};
+use super::state::{ReceivedEvent, ReceiverState, ResponseMode};
 
 const BODY_BYTES_MAX: usize = 8 << 20;
 
 type Shared = State<Arc<ReceiverState>>;
 
-/// Attributes of an event that the receiver reads.
+/// The event attributes that the receiver reads.
 #[derive(Deserialize)]
 struct EventAttributes<'a> {
     #[serde(borrow)]
@@ -37,8 +37,8 @@ pub(super) fn router(state: Arc<ReceiverState>) -> Router {
     Router::new()
         .route("/webhook", post(receive).put(receive))
         .route("/control", get(|State(state): Shared| async move { show(&state) }))
-        .route("/control/ok", switch_to(AnswerMode::Ok))
-        .route("/control/hang", switch_to(AnswerMode::Hang))
+        .route("/control/ok", switch_to(ResponseMode::Ok))
+        .route("/control/hang", switch_to(ResponseMode::Hang))
         .route("/control/fail", post(fail))
         .fallback((StatusCode::NOT_FOUND, "not found; use /webhook, /control or /control/{ok,fail,hang}\n"))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
@@ -68,7 +68,7 @@ async fn receive(State(state): Shared, body: Bytes) -> Result<StatusCode, (Statu
 async fn fail(State(state): Shared, RawQuery(query): RawQuery) -> Result<String, (StatusCode, &'static str)> {
     let status = failing_status(query.as_deref())
         .ok_or((StatusCode::BAD_REQUEST, "status must be 300 to 599, as in /control/fail?status=503\n"))?;
-    Ok(switch(&state, AnswerMode::Fail(status)))
+    Ok(switch(&state, ResponseMode::Fail(status)))
 }
 
 fn parse(body: &[u8]) -> serde_json::Result<Vec<EventAttributes<'_>>> {
@@ -78,21 +78,21 @@ fn parse(body: &[u8]) -> serde_json::Result<Vec<EventAttributes<'_>>> {
     }
 }
 
-/// The status of `status=503`; 503 if none is asked for. None if it is not one to fail with.
+/// Parses a query such as `status=503`, defaulting to 503. Returns `None` unless the status is between 300 and 599.
 fn failing_status(query: Option<&str>) -> Option<StatusCode> {
-    let Some(asked) = query.filter(|query| !query.is_empty()) else {
+    let Some(parameter) = query.filter(|query| !query.is_empty()) else {
         return Some(StatusCode::SERVICE_UNAVAILABLE);
     };
-    let status = asked.strip_prefix("status=")?.parse().ok()?;
+    let status = parameter.strip_prefix("status=")?.parse().ok()?;
     (300..600).contains(&status).then(|| StatusCode::from_u16(status).ok()).flatten()
 }
 
-fn switch(state: &ReceiverState, mode: AnswerMode) -> String {
+fn switch(state: &ReceiverState, mode: ResponseMode) -> String {
     state.mode.send_replace(mode);
     show(state)
 }
 
-/// The mode, and how many events the observer was too slow for.
+/// Returns the mode and the number of events that the observer missed.
 fn show(state: &ReceiverState) -> String {
     let mode = *state.mode.borrow();
     match state.missed.load(Ordering::Relaxed) {

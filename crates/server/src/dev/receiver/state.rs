@@ -7,18 +7,18 @@ use tokio::sync::{mpsc, watch};
 
 use super::recent_ids::RecentIds;
 
-/// Answer to events.
+/// How the receiver responds to events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AnswerMode {
-    /// 200.
+pub(crate) enum ResponseMode {
+    /// Responds with 200.
     Ok,
-    /// This status.
+    /// Responds with this status.
     Fail(StatusCode),
-    /// Not at all, until the mode changes; then as the new one says.
+    /// Waits until the mode changes, then responds according to the new mode.
     Hang,
 }
 
-impl fmt::Display for AnswerMode {
+impl fmt::Display for ResponseMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Ok => f.write_str("ok"),
@@ -28,20 +28,20 @@ impl fmt::Display for AnswerMode {
     }
 }
 
-/// One event that arrived and was answered.
+/// An event that the receiver has responded to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReceivedEvent {
     pub(crate) id: String,
     pub(crate) event_type: String,
     pub(crate) status: u16,
-    /// Time of the answer.
+    /// When the response was sent.
     pub(crate) at: Instant,
-    /// An event of this source and id was accepted before, within the last 65,536 accepted ones.
+    /// Whether one of the last 65,536 accepted events had the same source and ID.
     pub(crate) duplicate: bool,
 }
 
 pub(super) struct ReceiverState {
-    pub(super) mode: watch::Sender<AnswerMode>,
+    pub(super) mode: watch::Sender<ResponseMode>,
     pub(super) observer: mpsc::Sender<ReceivedEvent>,
     /// The number of events that were not reported because `observer` was full.
     pub(super) missed: AtomicU64,
@@ -49,15 +49,15 @@ pub(super) struct ReceiverState {
 }
 
 impl ReceiverState {
-    /// Returns the status to respond with. Waits while the mode is [`AnswerMode::Hang`].
+    /// Returns the status to respond with. Waits while the mode is [`ResponseMode::Hang`].
     pub(super) async fn status(&self) -> StatusCode {
         let mut changes = self.mode.subscribe();
         loop {
             let mode = *changes.borrow_and_update();
             match mode {
-                AnswerMode::Ok => return StatusCode::OK,
-                AnswerMode::Fail(status) => return status,
-                AnswerMode::Hang => changes.changed().await.expect("the state owns the sender"),
+                ResponseMode::Ok => return StatusCode::OK,
+                ResponseMode::Fail(status) => return status,
+                ResponseMode::Hang => changes.changed().await.expect("the state owns the sender"),
             }
         }
     }

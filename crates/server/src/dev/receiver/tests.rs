@@ -25,11 +25,11 @@ impl Fixture {
         Self { receiver, tasks, cancel }
     }
 
-    fn set_mode(&self, mode: AnswerMode) {
+    fn set_mode(&self, mode: ResponseMode) {
         self.receiver.state.mode.send_replace(mode);
     }
 
-    fn mode(&self) -> AnswerMode {
+    fn mode(&self) -> ResponseMode {
         *self.receiver.state.mode.borrow()
     }
 
@@ -72,7 +72,7 @@ fn event(id: &str) -> String {
 }
 
 #[tokio::test]
-async fn objects_and_arrays_are_told_event_by_event_and_repeats_are_marked() {
+async fn each_event_is_reported_and_duplicates_are_marked() {
     let mut fixture = Fixture::start().await;
     assert_eq!(fixture.post(&event("1")).await, 200);
     assert_eq!(fixture.post(&format!(" [{},{}]", event("2"), event("1"))).await, 200);
@@ -83,18 +83,18 @@ async fn objects_and_arrays_are_told_event_by_event_and_repeats_are_marked() {
 }
 
 #[tokio::test]
-async fn a_retry_of_what_was_refused_is_no_duplicate() {
+async fn retry_of_rejected_event_is_not_a_duplicate() {
     let mut fixture = Fixture::start().await;
-    fixture.set_mode(AnswerMode::Fail(StatusCode::BAD_GATEWAY));
+    fixture.set_mode(ResponseMode::Fail(StatusCode::BAD_GATEWAY));
     assert_eq!(fixture.post(&event("1")).await, 502);
-    fixture.set_mode(AnswerMode::Ok);
+    fixture.set_mode(ResponseMode::Ok);
     assert_eq!(fixture.post(&event("1")).await, 200);
     assert_eq!(fixture.next().await, ("1".to_owned(), 502, false));
     assert_eq!(fixture.next().await, ("1".to_owned(), 200, false));
 }
 
 #[tokio::test]
-async fn the_mode_is_switched_and_shown_over_http() {
+async fn mode_is_set_and_returned_over_http() {
     let fixture = Fixture::start().await;
     assert_eq!(fixture.shown_mode().await, "ok");
     for (path, shown) in [
@@ -118,37 +118,37 @@ async fn the_mode_is_switched_and_shown_over_http() {
     ] {
         assert_eq!(fixture.status(method, path, "").await, status, "{path}");
     }
-    assert_eq!(fixture.mode(), AnswerMode::Ok);
+    assert_eq!(fixture.mode(), ResponseMode::Ok);
 }
 
 #[tokio::test]
-async fn a_hung_request_is_answered_when_the_mode_changes() {
+async fn hung_request_completes_when_mode_changes() {
     let mut fixture = Fixture::start().await;
-    fixture.set_mode(AnswerMode::Hang);
+    fixture.set_mode(ResponseMode::Hang);
     let body = event("1");
     {
         let mut hung = std::pin::pin!(fixture.post(&body));
-        // Another request's full round trip through the same server: the hung one is not answered meanwhile.
+        // The hung request must stay pending for a full round trip of another request to the same server.
         tokio::select! {
             biased;
-            status = &mut hung => panic!("answered with {status} while hanging"),
+            status = &mut hung => panic!("responded with {status} while hanging"),
             mode = fixture.shown_mode() => assert_eq!(mode, "hang"),
         }
-        fixture.set_mode(AnswerMode::Fail(StatusCode::GONE));
+        fixture.set_mode(ResponseMode::Fail(StatusCode::GONE));
         assert_eq!(timeout(DEADLINE, hung).await.unwrap(), 410);
     }
     assert_eq!(fixture.next().await, ("1".to_owned(), 410, false));
 }
 
 #[tokio::test]
-async fn cancelling_ends_hung_requests_and_everything_else() {
+async fn cancellation_ends_hung_requests_and_all_tasks() {
     let fixture = Fixture::start().await;
-    fixture.set_mode(AnswerMode::Hang);
+    fixture.set_mode(ResponseMode::Hang);
     let body = event("1");
     let mut hung = std::pin::pin!(fixture.send(Method::POST, "/webhook", body));
     tokio::select! {
         biased;
-        _ = &mut hung => panic!("answered while hanging"),
+        _ = &mut hung => panic!("responded while hanging"),
         _ = fixture.shown_mode() => {}
     }
     fixture.cancel.cancel();
@@ -159,7 +159,7 @@ async fn cancelling_ends_hung_requests_and_everything_else() {
 }
 
 #[tokio::test]
-async fn what_is_not_an_event_is_refused_and_not_told() {
+async fn invalid_events_are_rejected_and_not_reported() {
     let mut fixture = Fixture::start().await;
     for body in ["", "{", "1", "[1]", r#"{"id":"1"}"#, &format!("{}x", event("1"))] {
         assert_eq!(fixture.post(body).await, 400, "{body}");
@@ -169,7 +169,7 @@ async fn what_is_not_an_event_is_refused_and_not_told() {
 }
 
 #[tokio::test]
-async fn a_slow_observer_misses_events_and_delays_nobody() {
+async fn slow_observer_misses_events_without_delaying_responses() {
     let mut fixture = Fixture::start().await;
     let batch: Vec<String> = (0..OBSERVED_MAX + 10).map(|number| event(&number.to_string())).collect();
     assert_eq!(fixture.post(&format!("[{}]", batch.join(","))).await, 200);
