@@ -1,4 +1,4 @@
-//! Authentication and authorization of every call: the caller comes from the credential, never from the request.
+//! Authenticates and authorizes requests. The caller's identity comes only from the credential.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,10 +15,10 @@ use crate::{
     problem::{Condition, Problem},
 };
 
-/// Time between two looks at the key of an open stream.
+/// How often the key of an open stream is rechecked.
 const KEY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Tells the account whose key the headers of a call carry.
+/// Returns the account that owns the API key in a request's headers.
 pub(crate) type Identify = Arc<dyn Fn(&http::HeaderMap) -> Option<AccountId> + Send + Sync>;
 
 /// The caller of an authenticated request.
@@ -84,7 +84,8 @@ impl Gate {
         let header = headers.get(header::AUTHORIZATION).ok_or_else(Problem::key_missing)?;
         let credential = header.to_str().ok().and_then(Credential::read).ok_or_else(|| {
             let message =
-                "authorization holds no API key: send `authorization: Bearer KEY`, with the word Bearer";
+                "the Authorization header does not contain an API key: send `authorization: Bearer KEY`, \
+                     including the word Bearer";
             Problem::new(Condition::KeyMissing, message)
         })?;
         let tenant = match &credential {
@@ -92,8 +93,8 @@ impl Gate {
             Credential::User { user, password } => self.authenticator.authenticate_user(user, password),
         };
         tenant.ok_or_else(|| {
-            let message = "the API key is not valid here, or not any more: check the key and the address, or ask for a \
-                           new key";
+            let message = "the API key is unknown, revoked or expired: check the key and the server address, or \
+                request a new key";
             Problem::new(Condition::KeyInvalid, message)
         })
     }
@@ -105,14 +106,12 @@ impl Admission {
         extensions.insert(self.principal.clone());
     }
 
-    /// # Errors
-    /// If the key was revoked or expired while the request body was arriving.
+    /// Returns the caller. Fails if the key was revoked or expired while the request body was arriving.
     pub(crate) fn tenant(&self) -> Result<Tenant, Problem> {
         self.principal.tenant()
     }
 
-    /// # Errors
-    /// As [`Self::tenant`].
+    /// Returns the caller of a stream. Fails in the same cases as [`Self::tenant`].
     pub(crate) fn stream_caller(&self) -> Result<StreamCaller, Problem> {
         self.principal.stream_caller()
     }
@@ -137,15 +136,14 @@ pub(crate) fn tenant<T>(request: &tonic::Request<T>) -> Result<Tenant, Problem> 
     principal(request)?.tenant()
 }
 
-/// Caller of a call that may stay open for as long as its key is live.
+/// The caller of a stream, which can stay open for as long as its key is valid.
 pub(crate) struct StreamCaller {
     pub(crate) tenant: Tenant,
-    /// Answers when the key is revoked, expires or cannot be checked, with what to end the stream with.
+    /// Completes with the error that ends the stream when the key is revoked, expires or can no longer be checked.
     pub(crate) key_end: BoxFuture<'static, Problem>,
 }
 
-/// # Errors
-/// As [`tenant`].
+/// Returns the caller of a streaming gRPC request. Fails in the same cases as [`tenant`].
 pub(crate) fn stream_caller<T>(request: &tonic::Request<T>) -> Result<StreamCaller, Problem> {
     principal(request)?.stream_caller()
 }
@@ -165,32 +163,31 @@ fn principal<T>(request: &tonic::Request<T>) -> Result<&Principal, Problem> {
 }
 
 fn key_ended() -> Problem {
-    let message = "the API key was revoked or has expired: go on with another one";
+    let message = "the API key was revoked or has expired: use another key";
     Problem::new(Condition::KeyInvalid, message)
 }
 
-/// # Errors
-/// If the role of `tenant` lacks the permission that the method at `path` needs.
+/// Checks that the caller's role has the permission that the method at `path` requires.
 fn check_role(tenant: Tenant, permission: Permission, path: &str) -> Result<(), Problem> {
     if permission::allows(tenant.role(), permission) {
         return Ok(());
     }
     let (role, roles) = (tenant.role().name(), permission::roles_with(permission));
-    let message = format!("a key of role {role} may not call {path}: use one of role {roles}");
+    let message = format!("a key with the {role} role cannot call {path}: use a key with the {roles} role");
     Err(Problem::new(Condition::PermissionDenied, message))
 }
 
-/// The header `authorization` as it was sent.
+/// A parsed `Authorization` header.
 #[derive(Debug, PartialEq, Eq)]
 enum Credential {
-    /// Scheme Bearer (RFC 6750).
+    /// The Bearer scheme (RFC 6750).
     Key(String),
-    /// Scheme Basic (RFC 7617).
+    /// The Basic scheme (RFC 7617).
     User { user: String, password: String },
 }
 
 impl Credential {
-    /// The scheme's name is case-insensitive (RFC 9110, section 11.1).
+    /// Parses the header. The scheme name is case-insensitive (RFC 9110, section 11.1).
     fn read(header: &str) -> Option<Self> {
         let (scheme, credential) = header.split_once(' ')?;
         let credential = credential.trim();
@@ -208,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn schemes_bearer_and_basic_carry_a_key() {
+    fn bearer_and_basic_credentials_are_parsed() {
         let key = || Some(Credential::Key("abc".to_owned()));
         assert_eq!(Credential::read("Bearer abc"), key());
         assert_eq!(Credential::read("bearer  abc "), key());
@@ -220,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_did_not_pass_the_gate_has_no_tenant() {
+    fn request_that_bypassed_gate_is_unauthenticated() {
         let problem = tenant(&tonic::Request::new(())).unwrap_err();
         assert_eq!(tonic::Status::from(problem).code(), tonic::Code::Unauthenticated);
     }

@@ -82,7 +82,11 @@ fn receive_failed(error: &(dyn Error + 'static), bytes_max: usize) -> Problem {
         return too_large(bytes_max);
     }
     Problem::find(error).unwrap_or_else(|| {
-        Problem::request(Condition::RequestMalformed, "body", "the body was cut off: send the request again")
+        Problem::request(
+            Condition::RequestMalformed,
+            "body",
+            "the request body is incomplete: send the request again",
+        )
     })
 }
 

@@ -1,5 +1,7 @@
-//! Limits of control changes. Every change is synced and taken in by all partitions of its account, in one order for all
-//! accounts: nobody may fill that order alone.
+//! Per-account rate limits for control changes.
+//!
+//! Changes from all accounts share one ordered log, and each is synced to disk and applied by all of its account's
+//! partitions. These limits keep one account from monopolizing that log.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -10,18 +12,18 @@ use tokio::time::Instant;
 
 use crate::problem::{Detail, Problem};
 
-/// A change that ends makes room for the next.
+/// The suggested retry delay when too many changes are in progress.
 const RUNNING_RETRY: Duration = Duration::from_millis(100);
-/// Accounts that are looked through for those without recent changes when another one comes.
+/// Once this many accounts are tracked, idle ones are evicted before another is added.
 const ACCOUNTS_KEPT: usize = 1024;
 
-/// Limits of the changes of one account. All are at least 1.
+/// The limits on one account's changes. Each value is at least 1.
 #[derive(Clone, Copy, Debug)]
 pub struct ChangeLimits {
     pub per_second: u32,
-    /// Changes that may come at any pace after a pause.
+    /// The number of changes allowed in a burst.
     pub burst: u32,
-    /// Changes that are not answered yet.
+    /// The maximum number of changes in progress.
     pub running_max: usize,
 }
 
@@ -38,7 +40,7 @@ struct RecentChanges {
     running: usize,
 }
 
-/// A change that is not answered yet.
+/// A permit for a change in progress.
 pub(crate) struct RunningChange {
     limiter: ChangeLimiter,
     account: AccountId,
@@ -57,10 +59,7 @@ impl ChangeLimiter {
         self.admit(account, self.started.elapsed())
     }
 
-    /// `now` is the time since the limiter was made.
-    ///
-    /// # Errors
-    /// If the account is beyond a limit.
+    /// Admits a change unless the account exceeds a limit. `now` is the time since the limiter was created.
     fn admit(&self, account: AccountId, now: Duration) -> Result<RunningChange, Problem> {
         let ChangeLimits { per_second, burst, running_max } = self.limits;
         let mut accounts = self.accounts.lock();
@@ -71,14 +70,14 @@ impl ChangeLimiter {
             .entry(account)
             .or_insert_with(|| RecentChanges { bucket: TokenBucket::new(per_second, burst), running: 0 });
         if recent.running >= running_max {
-            let limit = format!("{running_max} changes of an account may run at once");
-            return Err(refused(limit, RUNNING_RETRY));
+            let limit = format!("an account can have at most {running_max} changes in progress");
+            return Err(rejected(limit, RUNNING_RETRY));
         }
         let early = recent.bucket.next_at().saturating_sub(now);
         if !early.is_zero() {
             let limit =
-                format!("an account may make {per_second} changes a second, and {burst} after a pause");
-            return Err(refused(limit, early));
+                format!("an account can make {per_second} changes per second, with bursts of up to {burst}");
+            return Err(rejected(limit, early));
         }
         recent.bucket.take(now);
         recent.running += 1;
@@ -89,13 +88,14 @@ impl ChangeLimiter {
 impl Drop for RunningChange {
     fn drop(&mut self) {
         let mut accounts = self.limiter.accounts.lock();
-        let recent = accounts.get_mut(&self.account).expect("an account with a running change is kept");
+        let recent =
+            accounts.get_mut(&self.account).expect("an account with a change in progress is never evicted");
         recent.running -= 1;
     }
 }
 
-fn refused(limit: String, retry_after: Duration) -> Problem {
-    Problem::overloaded(format!("{limit}: retry after the time given"), retry_after)
+fn rejected(limit: String, retry_after: Duration) -> Problem {
+    Problem::overloaded(format!("{limit}: retry after the given delay"), retry_after)
         .with_detail(Detail::Quota { subject: "changes", description: limit })
 }
 
@@ -110,20 +110,20 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_passes_and_then_the_rate_holds_for_each_account() {
+    fn burst_is_allowed_then_rate_applies_per_account() {
         let limiter = ChangeLimiter::new(LIMITS);
         let admitted = |number, at_ms| limiter.admit(account(number), Duration::from_millis(at_ms)).is_ok();
         let count = |number, at_ms| (0..20).filter(|_| admitted(number, at_ms)).count();
         assert_eq!((count(1, 0), count(2, 0)), (5, 5));
         assert_eq!(count(1, 99), 0);
-        assert_eq!(count(1, 250), 2, "a pause of 250 ms is worth two changes and a half");
-        assert_eq!(count(1, 60_000), 5, "no pause is worth more than the burst");
-        let Err(refused) = limiter.admit(account(1), Duration::from_mins(1)) else { panic!("admitted") };
-        assert_eq!(refused.row().retry, crate::problem::Retry::After(Duration::from_millis(100)));
+        assert_eq!(count(1, 250), 2, "250 ms refills two and a half tokens");
+        assert_eq!(count(1, 60_000), 5, "the bucket never holds more than the burst");
+        let Err(rejected) = limiter.admit(account(1), Duration::from_mins(1)) else { panic!("admitted") };
+        assert_eq!(rejected.row().retry, crate::problem::Retry::After(Duration::from_millis(100)));
     }
 
     #[test]
-    fn changes_that_are_not_answered_keep_further_ones_out() {
+    fn in_progress_changes_are_limited() {
         let (limiter, now) = (ChangeLimiter::new(LIMITS), Duration::ZERO);
         let mut running: Vec<_> =
             std::iter::from_fn(|| limiter.admit(account(1), now).ok()).take(10).collect();
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn accounts_without_recent_changes_are_forgotten() {
+    fn idle_accounts_are_evicted() {
         let (limiter, now) = (ChangeLimiter::new(LIMITS), Duration::ZERO);
         let of = |number: usize| {
             let mut id = [0; 16];

@@ -31,53 +31,50 @@ use crate::problem::Problem;
 
 const STREAMS_MAX: u32 = 256;
 const HEADER_BYTES_MAX: u32 = 8 << 10;
-/// Bytes of a response that its client does not take, per call.
+/// The maximum unsent response data per request.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
-/// A peer that is gone holds its connection no longer than both together.
+/// A dead peer's connection is closed after at most the interval plus the timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time that running calls get to end when their connection is closed.
+/// How long in-flight requests have to finish when their connection is closing.
 const BUSY_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for a connection without calls.
+/// How long a connection without in-flight requests has to close.
 const IDLE_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// A connection without any call is closed earlier than one that is idle.
+/// How long a new connection can stay open without sending a request.
 const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after a failed accept: without file descriptors, for example, an immediate retry would only spin.
+/// The delay after `accept` fails. An immediate retry would spin if, for example, no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A refused call is worth repeating after this time: others end meanwhile.
+/// The suggested retry delay for a request that exceeds a limit.
 const OVERLOADED_RETRY: Duration = Duration::from_millis(500);
 
-/// Where the public API is served.
+/// The socket and certificate of the public API.
 #[derive(Debug)]
 pub struct PublicPort {
     pub listener: TcpListener,
-    /// None: connections are not encrypted.
+    /// If `None`, connections are not encrypted.
     pub certificate: Option<Arc<NodeCertificate>>,
 }
 
-/// Limits of the public port.
+/// The limits of the public port.
 #[derive(Clone, Copy, Debug)]
 pub struct ListenerLimits {
-    /// Three quarters are for accounts, of which one has at most a half; connections without a key give way.
+    /// The maximum number of connections. Accounts can use three quarters, and one account half of those.
+    /// Unauthenticated connections are evicted when the limit is reached.
     pub connections_max: usize,
-    /// Calls at once, on all connections; a stream is one while it is open. One account has at most a half.
+    /// The maximum number of concurrent requests, counting open streams. One account can use half.
     pub requests_max: usize,
-    /// Bytes received and not read, of all connections together; at least [`CONNECTION_BYTES_MIN`] for each.
+    /// The total of received but unread bytes. It must allow [`CONNECTION_BYTES_MIN`] for each connection.
     pub window_bytes_max: usize,
-    /// Bytes of requests that are not answered yet, or of streams' messages that are not read, of all connections
-    /// together.
+    /// The total size of in-flight requests and unread stream messages, across all connections.
     pub arriving_bytes_max: usize,
-    /// A connection without a call of a tenant is closed after once to twice this time.
+    /// A connection without authenticated requests is closed after between one and two of these periods.
     pub idle_timeout: Duration,
 }
 
-/// Serves until `stop`, then ends each connection after its running calls.
-///
-/// # Errors
-/// If the listener fails for good.
+/// Serves until `stop` is cancelled, then drains each connection. Fails if the listening socket fails permanently.
 pub(crate) async fn serve(
     port: PublicPort,
     served: Served,
@@ -107,11 +104,12 @@ pub(crate) async fn serve(
                     };
                     tasks.spawn(connection.run(stream, tls.clone()));
                 }
-                None => warnings.log(|refused| {
+                None => warnings.log(|rejected| {
                     tracing::warn!(
-                        refused,
+                        rejected,
                         connections_max = limits.connections_max,
-                        "refused connections beyond listen.connections_max; raise it, or find out who holds them"
+                        "rejected connections because listen.connections_max was reached; raise the limit or \
+                             check which clients hold connections"
                     );
                 }),
             },
@@ -122,7 +120,8 @@ pub(crate) async fn serve(
                     tracing::warn!(
                         %error,
                         times,
-                        "failed to accept connections; trying again (if files are too many, raise the limit of open files)"
+                        "failed to accept connections; retrying (if there are too many open files, raise the \
+                             open file limit)"
                     );
                 });
                 sleep(ACCEPT_PAUSE).await;
@@ -135,20 +134,20 @@ pub(crate) async fn serve(
     Ok(())
 }
 
-/// True for errors of one connection that was gone before it was accepted.
+/// Returns true for errors that affect only one connection, which closed before it was accepted.
 fn is_transient_accept_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
 }
 
-/// True for `accept(2)` errors of the listening socket itself. All others are transient: errors of the peer that Linux
-/// reports through accept (ENETDOWN, EPROTO and others), or resource exhaustion (EMFILE, ENOBUFS).
+/// Returns true for `accept(2)` errors that affect the listening socket. All others are temporary: network errors that
+/// Linux passes through, such as `ENETDOWN` and `EPROTO`, and resource exhaustion, such as `EMFILE` and `ENOBUFS`.
 fn is_fatal_accept_error(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);
     matches!(errno, Some(Errno::BADF | Errno::INVAL | Errno::NOTSOCK | Errno::FAULT))
 }
 
-/// Log of an event that happens often: one line in a while, with the number of times.
+/// Logs a frequent event at most once per [`WARNING_INTERVAL`], with the number of occurrences.
 #[derive(Default)]
 struct RateLimitedLog {
     logged: Option<Instant>,
@@ -175,7 +174,7 @@ struct Connection {
 impl Connection {
     async fn run(self, stream: TcpStream, tls: Option<TlsAcceptor>) {
         if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "connection was gone before it was served");
+            tracing::debug!(%error, "connection closed before it was served");
             return;
         }
         let Some(tls) = tls else { return self.serve(stream).await };
@@ -184,14 +183,13 @@ impl Connection {
         }
     }
 
-    /// A connection that has not shown a key gives way to another one, so one that never ends its handshake holds no
-    /// place that somebody else needs.
+    /// Performs the TLS handshake. The connection can be evicted meanwhile, so a stalled handshake cannot block others.
     async fn handshake(&self, tls: TlsAcceptor, stream: TcpStream) -> Option<TlsStream<TcpStream>> {
         let limit = HANDSHAKE_TIMEOUT.min(self.idle);
         let accepted = tokio::select! {
             accepted = timeout(limit, tls.accept(stream)) => accepted,
             () = self.permit.evicted() => {
-                tracing::debug!("connection in its TLS handshake gives way to another one");
+                tracing::debug!("evicting a connection during its TLS handshake to admit a new one");
                 return None;
             }
             () = self.stop.cancelled() => return None,
@@ -199,7 +197,7 @@ impl Connection {
         match accepted {
             Ok(Ok(stream)) => return Some(stream),
             Ok(Err(error)) => tracing::debug!(%error, "TLS handshake failed"),
-            Err(_) => tracing::debug!("TLS handshake did not end in time; closing the connection"),
+            Err(_) => tracing::debug!("TLS handshake timed out; closing the connection"),
         }
         None
     }
@@ -217,7 +215,7 @@ impl Connection {
                 return;
             }
             () = self.permit.evicted() => {
-                tracing::debug!("connection without a key gives way to another one");
+                tracing::debug!("evicting an unauthenticated connection to admit a new one");
                 return;
             }
             () = self.stop.cancelled() => {}
@@ -227,13 +225,13 @@ impl Connection {
         let drain_timeout =
             if activity.served_if_idle().is_some() { IDLE_DRAIN_TIMEOUT } else { BUSY_DRAIN_TIMEOUT };
         if timeout(drain_timeout, serving).await.is_err() {
-            tracing::debug!("connection did not end in time; closing it");
+            tracing::debug!("connection did not drain in time; closing it");
         }
     }
 
-    /// HTTP/2, and HTTP/1.1 for clients of the REST API.
+    /// Configures HTTP/2 and HTTP/1.1.
     fn protocols(&self) -> auto::Builder<TokioExecutor> {
-        let bytes = |bytes: usize| u32::try_from(bytes).expect("a share is a few MiB");
+        let bytes = |bytes: usize| u32::try_from(bytes).expect("a connection's share is only a few MiB");
         let mut protocols = auto::Builder::new(TokioExecutor::new());
         protocols
             .http1()
@@ -255,8 +253,8 @@ impl Connection {
     }
 }
 
-/// Ends when there was no call at all in `first`, or none that keeps the connection open for `limit`. Polls now and then,
-/// so that a call costs nothing.
+/// Completes if no request arrives within `first`, or no authenticated request is made for `limit`. It polls
+/// periodically, so that requests do not have to reset a timer.
 async fn wait_until_idle(activity: &ConnectionActivity, first: Duration, limit: Duration) {
     sleep(first).await;
     if !activity.was_called() {
@@ -273,7 +271,7 @@ async fn wait_until_idle(activity: &ConnectionActivity, first: Duration, limit: 
     }
 }
 
-/// A call that the node has no room for.
+/// Returns the error for a request that exceeds a limit.
 fn overloaded(message: &str) -> Problem {
     Problem::overloaded(message, OVERLOADED_RETRY)
 }

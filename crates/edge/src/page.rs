@@ -1,4 +1,4 @@
-//! Page tokens: each is good for the list that gave it, with the same filter.
+//! Page tokens. A token is valid only for the list and filter that produced it.
 
 use std::{fmt::Display, str::FromStr};
 
@@ -11,7 +11,7 @@ const VERSION: &str = "1";
 const SIZE_DEFAULT: u32 = 50;
 const SIZE_MAX: u32 = 1000;
 
-/// A list, named with its filter.
+/// Identifies a list and its filter.
 #[derive(Debug)]
 pub(crate) struct PagedList {
     name: String,
@@ -22,15 +22,13 @@ impl PagedList {
         Self { name: name.into() }
     }
 
-    /// A list of which a caller sees only the items that belong to `filter`.
+    /// Returns the list `name`, restricted to `filter`.
     pub(crate) fn filtered(name: &str, filter: &str) -> Self {
         Self { name: format!("{name}/{filter}") }
     }
 
-    /// The page of `size` items that `token` stands for; 0 items are the default, too many are the most.
-    ///
-    /// # Errors
-    /// If the token is not this list's.
+    /// Parses a page request. A `size` of 0 selects the default, and larger sizes are capped at the maximum. Fails if
+    /// the token belongs to a different list.
     pub(crate) fn request<K: FromStr>(&self, size: u32, token: &str) -> Result<ListRequest<K>, Problem> {
         let size = if size == 0 { SIZE_DEFAULT } else { size.min(SIZE_MAX) };
         let limit = usize::try_from(size).expect("u32 fits in usize on this platform");
@@ -41,7 +39,7 @@ impl PagedList {
         Ok(ListRequest { after, limit })
     }
 
-    /// Token of the page behind `last`; empty if there is none.
+    /// Returns the token for the page after `last`, or an empty string if `last` is `None`.
     pub(crate) fn token(&self, last: Option<impl Display>) -> String {
         last.map(|last| BASE64_URL_SAFE_NO_PAD.encode(format!("{VERSION}\0{}\0{last}", self.name)))
             .unwrap_or_default()
@@ -55,8 +53,8 @@ impl PagedList {
 }
 
 fn token_invalid() -> Problem {
-    let description =
-        "is not a token of this list: take it from the last response, or leave it empty to begin again";
+    let description = "is not valid for this list: use the token from the previous response, or omit it to get the \
+        first page";
     Problem::new(Condition::PageTokenInvalid, format!("page_token: {description}"))
         .with_fields(vec![FieldProblem::new("page_token", description)])
 }
@@ -78,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_of_another_list_filter_or_version_is_refused() {
+    fn token_from_another_list_filter_or_version_is_rejected() {
         let numbers = PagedList::new("numbers");
         let token = numbers.token(Some(3));
         assert_eq!(after(&numbers, &token).unwrap(), Some(3));

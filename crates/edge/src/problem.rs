@@ -1,8 +1,8 @@
-//! Problems: answers of the API other than success, the same for every protocol.
+//! API errors, independent of the protocol.
 //!
-//! A [`Condition`] is a row of the one table: gRPC code, HTTP status, Twilio code and retry advice. A [`Problem`] is a
-//! condition with the message and details of one call. Every error of `control` and `ingest` becomes a problem in
-//! [`mapping`]; a protocol only writes problems down.
+//! A [`Condition`] determines the gRPC code, HTTP status, Twilio code and retry advice. A [`Problem`] adds the message
+//! and details for one request. [`mapping`] converts every `control` and `ingest` error to a problem, so each protocol
+//! only has to serialize it.
 
 mod http;
 mod mapping;
@@ -14,32 +14,32 @@ use fanfare_api::FieldError;
 
 pub use self::table::{Condition, Retry, Row};
 
-/// One answer other than success.
+/// An error response.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct Problem {
     condition: Condition,
-    /// Replaces the retry advice of the condition's row.
+    /// Overrides the condition's retry advice.
     retry: Option<Retry>,
-    /// For people, and public: names nothing of the node.
+    /// A message for humans. Clients see it, so it must not reveal node internals.
     message: String,
     detail: Detail,
-    /// For programs, beside the reason.
+    /// Machine-readable values that accompany the reason.
     metadata: Vec<(&'static str, String)>,
 }
 
-/// Machine-readable part of a problem.
+/// The machine-readable details of a problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Detail {
     None,
-    /// Fields of the request that are wrong.
+    /// The invalid request fields.
     Fields(Vec<FieldProblem>),
-    /// The object that the problem is about.
+    /// The resource that the problem concerns.
     Resource {
         kind: &'static str,
         name: String,
     },
-    /// An object that stands in the way.
+    /// A resource that blocks the request.
     Precondition {
         subject: String,
         description: String,
@@ -50,7 +50,7 @@ pub(crate) enum Detail {
     },
 }
 
-/// One field of a request that is wrong.
+/// An invalid request field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FieldProblem {
     pub(crate) field: String,
@@ -90,21 +90,21 @@ impl Problem {
         Self { condition: Condition::MediaTypeUnsupported, ..Self::field(header, problem) }
     }
 
-    /// A request that is wrong at `field`.
+    /// Returns a problem for an invalid field. The message is prefixed with the field name.
     pub(crate) fn field(field: &str, problem: impl Into<String>) -> Self {
         let problem = problem.into();
         Self::new(Condition::RequestInvalid, format!("{field}: {problem}"))
             .with_fields(vec![FieldProblem::new(field, problem)])
     }
 
-    /// A request that is wrong at `field`, with a message that is a sentence of its own.
+    /// Returns a problem for an invalid field, using `message` unchanged.
     pub(crate) fn request(condition: Condition, field: &str, message: impl Into<String>) -> Self {
         let message = message.into();
         let fields = vec![FieldProblem::new(field, &message)];
         Self::new(condition, message).with_fields(fields)
     }
 
-    /// More than the node has room for.
+    /// Returns a problem for a request that exceeds the node's capacity.
     pub(crate) fn overloaded(message: impl Into<String>, retry_after: Duration) -> Self {
         Self::new(Condition::Overloaded, message).retry_after(retry_after)
     }
@@ -137,7 +137,7 @@ impl Problem {
         self
     }
 
-    /// Another time to retry than the condition's own.
+    /// Overrides the condition's retry delay.
     pub(crate) fn retry_after(mut self, after: Duration) -> Self {
         self.retry = Some(Retry::After(after));
         self
@@ -148,7 +148,7 @@ impl Problem {
         &self.condition
     }
 
-    /// Row of the condition, with this problem's own time to retry.
+    /// Returns the condition's row, with this problem's retry delay.
     pub(crate) fn row(&self) -> Row {
         let row = self.condition.row();
         Row { retry: self.retry.unwrap_or(row.retry), ..row }

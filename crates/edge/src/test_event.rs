@@ -1,4 +1,4 @@
-//! The event by which an owner tries a sink out, in the form that receivers of Twilio's Event Streams know.
+//! The test event for sinks, in the format of Twilio Event Streams.
 
 use fanfare_control::{Control, ControlError, Tenant};
 use fanfare_proto::cloudevents::v1::{
@@ -9,10 +9,10 @@ use prost::Message;
 
 const DATASCHEMA: &str = "https://events-schemas.twilio.com/EventStreams.TestSink/1.json";
 
-/// Sends one test event to the sink `id`, past the log and every subscription. Answers when the receiver has taken the event.
+/// Sends a test event directly to the sink `id`, bypassing the log and subscriptions, and waits for the result.
 ///
 /// # Errors
-/// If there is no such sink, or the receiver did not take the event.
+/// If the sink does not exist or its endpoint does not accept the event.
 pub(crate) async fn send(control: &Control, tenant: Tenant, id: &str) -> Result<(), ControlError> {
     control.test_sink(tenant, id, |test_id| event(tenant, test_id).encode_to_vec().into()).await
 }

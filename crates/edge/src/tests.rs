@@ -1,4 +1,4 @@
-//! The API as a client sees it: over TCP, with a real catalog, partitions and deliveries on files in memory.
+//! Tests the API over TCP, with a real catalog, partitions and delivery on an in-memory file system.
 
 mod cloud_events;
 mod control;
@@ -54,9 +54,9 @@ use tonic_types::StatusExt;
 
 use crate::{ChangeLimits, Readiness, Services};
 
-/// Longer than anything here takes on a busy machine; a test that waits this long has failed.
+/// Long enough for a busy machine. A test that waits this long has failed.
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Accounts are given shards among three partitions, of which the node has two: the third account's has no leader.
+/// Accounts are sharded over three partitions, but the node hosts only two, so the third account has no leader.
 const PARTITIONS_KNOWN: u16 = 3;
 const PARTITIONS_HERE: u16 = 2;
 
@@ -71,7 +71,7 @@ const LIMITS: IngestLimits = IngestLimits {
 
 const READ_LIMITS: ReadLimits = ReadLimits { reads_max: 5, account_reads_max: 3 };
 
-/// The tests' time: each reading moves it by a step.
+/// A clock that advances by a fixed step each time it is read.
 struct TestClock {
     now_ms: AtomicU64,
     step_ms: u64,
@@ -93,7 +93,7 @@ impl fanfare_environment::Clock for TestClock {
     }
 }
 
-/// Properties in which the nodes of tests differ.
+/// The settings that differ between test nodes.
 struct NodeOptions {
     fs: MemoryFileSystem,
     limits: IngestLimits,
@@ -105,7 +105,7 @@ struct NodeOptions {
 }
 
 impl Default for NodeOptions {
-    /// Accounts are given shards among three partitions, of which the node has two. Time stands still.
+    /// The node hosts two of three partitions, and the clock does not advance.
     fn default() -> Self {
         Self {
             fs: MemoryFileSystem::default(),
@@ -119,7 +119,7 @@ impl Default for NodeOptions {
     }
 }
 
-/// A node's public side, served, with sinks that record.
+/// A node that serves the public API and has recording sinks.
 pub(crate) struct Node {
     fs: MemoryFileSystem,
     catalog: Catalog,
@@ -134,7 +134,7 @@ pub(crate) struct Node {
     _dir: TempDir,
 }
 
-/// One account and how it calls.
+/// An account and its clients.
 struct Caller {
     tenant: Tenant,
     partition: u16,
@@ -240,7 +240,7 @@ impl Node {
         Self { fs, catalog, events, ingest, network, clock, channel, readiness, tasks, stop, _dir: dir }
     }
 
-    /// A new account with the event types `paid`, and `old`, which is discontinued.
+    /// Creates an account with the event type `paid` and the discontinued event type `old`.
     async fn caller(&self, name: &str) -> Caller {
         let account = self.catalog.create_account(name).await.unwrap();
         let key = new_key(&self.catalog, account.id, fanfare_catalog::Role::Admin).await;
@@ -278,7 +278,7 @@ impl Node {
     }
 }
 
-/// The text of a new key.
+/// Creates a key and returns its secret.
 async fn new_key(catalog: &Catalog, account: AccountId, role: fanfare_catalog::Role) -> String {
     let key = NewKey::generate(&**Environment::system().random(), role);
     catalog.create_key(account, &key).await.unwrap();
@@ -310,7 +310,7 @@ fn open_store(fs: MemoryFileSystem) -> Store {
 async fn open_catalog(host: &Host, dir: &Path, options: CatalogOptions) -> Catalog {
     let view = ViewStorage::Directory(dir.to_owned());
     let opened = Catalog::open(host, view, options);
-    timeout(DEADLINE, opened).await.expect("it opens in time").expect("it opens")
+    timeout(DEADLINE, opened).await.expect("the catalog opens in time").expect("it opens")
 }
 
 async fn open_partition(id: PartitionId, host: &Host, rates: &AppendLimits, tasks: TaskTracker) -> Partition {
@@ -331,7 +331,7 @@ async fn open_partition(id: PartitionId, host: &Host, rates: &AppendLimits, task
     let partition = Partition::open(alone, host, options, &budgets, tasks).await.unwrap();
     let mut role = partition.role();
     let leads = role.wait_for(|role| matches!(role, Role::Leader { .. } | Role::Failed));
-    timeout(DEADLINE, leads).await.expect("it leads in time").expect("the group runs");
+    timeout(DEADLINE, leads).await.expect("a leader is elected in time").expect("the group is running");
     partition
 }
 
@@ -384,14 +384,14 @@ fn json(mut event: CloudEvent, data: &str) -> CloudEvent {
     event
 }
 
-/// Code, reason, and whether it says when to retry.
+/// Returns the code, the reason, and whether the status has a retry delay.
 fn told(status: &Status) -> (Code, String, bool) {
-    let info = status.get_details_error_info().expect("every refusal has an ErrorInfo");
+    let info = status.get_details_error_info().expect("every error has an ErrorInfo");
     assert_eq!(info.domain, "fanfare.dev");
     (status.code(), info.reason, status.get_details_retry_info().is_some())
 }
 
-/// The fields at fault.
+/// Returns the invalid fields.
 fn fields(status: &Status) -> Vec<String> {
     let details = status.get_details_bad_request();
     details

@@ -1,5 +1,7 @@
-//! Reading as server-sent events (WHATWG HTML, section 9.2). The id of a message is the position behind it, so a client that
-//! connects again with `Last-Event-ID` misses nothing and gets nothing twice.
+//! Streams events as server-sent events (WHATWG HTML, section 9.2).
+//!
+//! A message's ID is the position after it, so a client that reconnects with `Last-Event-ID` resumes without gaps or
+//! duplicates.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +24,7 @@ use url::form_urlencoded;
 use super::EventGateway;
 use crate::{auth::StreamCaller, problem::Problem};
 
-/// The gRPC method with the same effect, whose permission is needed.
+/// The gRPC method whose permission reading requires.
 const METHOD: &str = "/fanfare.v1.ReaderService/ReadEvents";
 
 pub(super) async fn read(
@@ -61,20 +63,22 @@ fn query(parts: &Parts) -> Result<ReadQuery, Problem> {
         limit: None,
     };
     for (name, value) in form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()) {
-        let wrong = |problem| Problem::field(&name, problem);
+        let invalid = |problem| Problem::field(&name, problem);
         match &*name {
             "type" => drop(query.types.insert(value.into_owned())),
             "from" => {
-                query.start = start(&value)
-                    .ok_or_else(|| wrong("is none of latest, earliest, a time and PARTITION@OFFSET"))?
+                query.start = start(&value).ok_or_else(|| {
+                    invalid("must be latest, earliest, an RFC 3339 timestamp or PARTITION@OFFSET")
+                })?
             }
-            "follow" => query.follow = value.parse().map_err(|_| wrong("is neither true nor false"))?,
-            _ => return Err(Problem::field("query", "has an unknown parameter: use type, from and follow")),
+            "follow" => query.follow = value.parse().map_err(|_| invalid("must be true or false"))?,
+            _ => return Err(Problem::field("query", "has an unknown parameter: use type, from or follow")),
         }
     }
     if let Some(last) = parts.headers.get("last-event-id") {
         let start = last.to_str().ok().and_then(positions);
-        query.start = start.ok_or_else(|| Problem::field("last-event-id", "is no id of this stream"))?;
+        query.start = start
+            .ok_or_else(|| Problem::field("last-event-id", "must be the ID of a message from this stream"))?;
     }
     Ok(query)
 }
@@ -96,7 +100,7 @@ fn positions(text: &str) -> Option<StartAt> {
     text.split(',').map(position).collect::<Option<_>>().map(StartAt::Offsets)
 }
 
-/// A page without events moves the client's position, and keeps proxies from closing the connection.
+/// Formats a page. An empty page still advances the client's position and keeps proxies from closing the connection.
 fn messages(page: EventPage) -> String {
     let EventPage { partition, events, mut next } = page;
     if events.is_empty() {
@@ -113,7 +117,7 @@ fn messages(page: EventPage) -> String {
             append_time,
             dataschema: None,
         }) {
-            // JSON has line breaks only as white space.
+            // In JSON, a raw line break can only be whitespace, so it is safe to replace.
             Ok(json) => format!("data: {}\n", String::from_utf8_lossy(&json).replace(['\r', '\n'], " ")),
             Err(why) => problem_message(&Problem::field("event", why.message)),
         };
@@ -122,7 +126,7 @@ fn messages(page: EventPage) -> String {
     events.into_iter().map(message).collect()
 }
 
-/// Ends a message.
+/// Returns the `id` line and the blank line that ends a message.
 fn id_line(next: &BTreeMap<u16, Offset>) -> String {
     let positions = next.iter().map(|(partition, offset)| format!("{partition}@{offset}"));
     format!("id: {}\n\n", Vec::from_iter(positions).join(","))

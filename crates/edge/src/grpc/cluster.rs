@@ -13,11 +13,11 @@ use crate::{
     problem::{Condition, Problem},
 };
 
-/// Speaks for the cluster's administration.
+/// Implements the cluster administration service.
 pub(super) struct ClusterNodes(pub(super) ClusterControl);
 
 impl ClusterNodes {
-    /// The control whose changes are audited as the caller's.
+    /// Returns a handle whose changes are attributed to the caller in the audit log.
     fn by<T>(&self, request: &Request<T>) -> Result<ClusterControl, Problem> {
         Ok(ClusterControl { catalog: self.0.catalog.by(auth::tenant(request)?), ..self.0.clone() })
     }

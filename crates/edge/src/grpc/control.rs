@@ -1,4 +1,4 @@
-//! The control services: protobuf to the requests of `control`, and its results back.
+//! The control services, which convert between protobuf messages and the types of the `control` crate.
 
 mod accounts;
 mod activity;
@@ -31,7 +31,7 @@ impl ControlServices {
         Self { control }
     }
 
-    /// The control that carries out `message` once, however often it comes with its request id.
+    /// Returns a handle that applies `message` at most once per request ID.
     fn once(&self, tenant: Tenant, message: &impl ApiMessage) -> Control {
         match repeatable::request_id(message) {
             Some(request) => self.control.for_request(tenant, request),
@@ -60,23 +60,24 @@ impl<M: ApiMessage> Update<M> {
     }
 }
 
-/// A call's caller and message.
+/// Splits a request into its caller and its message.
 fn open<T>(request: Request<T>) -> Result<(Tenant, T), Status> {
     let tenant = auth::tenant(&request)?;
     Ok((tenant, request.into_inner()))
 }
 
-/// The object that a request is about.
+/// Unwraps a required message field.
 fn required<T>(field: &str, object: Option<T>) -> Result<T, Problem> {
     object.ok_or_else(|| Problem::field(field, "is required"))
 }
 
-/// Protobuf's empty text as an absent one.
+/// Converts an empty protobuf string to `None`.
 fn present(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// The value of an enum; one that this version does not know is refused rather than taken for the default.
+/// Decodes an enum value. An unknown value is rejected rather than treated as the default.
 fn known<E: TryFrom<i32>>(field: &'static str, number: i32) -> Result<E, Problem> {
-    E::try_from(number).map_err(|_| Problem::field(field, "has a value that this version does not know"))
+    E::try_from(number)
+        .map_err(|_| Problem::field(field, "has a value that this server version does not support"))
 }

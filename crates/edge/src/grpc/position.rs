@@ -1,4 +1,4 @@
-//! Conversion of positions between the API and the node.
+//! Converts positions between API and internal types.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -12,10 +12,10 @@ pub(super) fn to_api(partition: u16, offset: Offset) -> Position {
     Position { partition: partition.into(), offset: offset.0 }
 }
 
-/// Start of a read or a subscription; the next event if it is absent.
+/// Converts the start position of a read or subscription. The default is the next event.
 ///
 /// # Errors
-/// If its time is malformed, or a partition has two positions or a number that none has.
+/// If the time is malformed, or a partition is listed twice or is out of range.
 pub(super) fn start_from_api(start: Option<StartPosition>) -> Result<StartAt, Problem> {
     match start.and_then(|start| start.start) {
         None | Some(Start::Latest(())) => Ok(StartAt::Next),
@@ -30,13 +30,13 @@ fn offsets(Positions { positions }: Positions) -> Result<BTreeMap<u16, Offset>, 
     let mut offsets = BTreeMap::new();
     for Position { partition, offset } in positions {
         let index = u16::try_from(partition).map_err(|_| {
-            let message = format!("{FIELD}: there is no partition {partition}");
+            let message = format!("{FIELD}: partition {partition} does not exist");
             Problem::request(Condition::PartitionUnknown, FIELD, message)
         })?;
         match offsets.entry(index) {
             Entry::Vacant(free) => free.insert(Offset(offset)),
             Entry::Occupied(_) => {
-                return Err(Problem::field(FIELD, format!("has two positions of partition {partition}")));
+                return Err(Problem::field(FIELD, format!("lists partition {partition} more than once")));
             }
         };
     }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_partition_has_one_position() {
+    fn each_partition_may_be_listed_once() {
         let read = |positions: &[(u32, u64)]| {
             let positions =
                 positions.iter().map(|&(partition, offset)| Position { partition, offset }).collect();

@@ -1,14 +1,13 @@
-//! One PublishStream: pipelined, answered in order, and in order within each partition.
+//! A pipelined `PublishStream`. Responses follow request order, and events keep their order within each partition.
 //!
 //! ```text
 //! requests ─► request reader ─(batches: appended, not yet committed)─► response writer ─► responses
 //!                   ▲                                                        │
-//!                   └────────── window: events and bytes unanswered ─────────┘
+//!                   └──────── window: unacknowledged events and bytes ───────┘
 //! ```
-//! The request reader joins all requests that have arrived into one batch, so that small ones share a record batch; it
-//! never waits for a commit. The response writer waits for the outcomes of batches in order. The stream's
-//! [`PublishSession`](fanfare_ingest::PublishSession) keeps the order within a partition: the request reader appends
-//! batches in the order of the stream.
+//! The request reader combines all requests that have arrived, so that small ones share a record batch. It appends
+//! batches in stream order and never waits for a commit. The response writer awaits their outcomes in the same order.
+//! The stream's [`PublishSession`](fanfare_ingest::PublishSession) preserves the order within each partition.
 
 mod request_reader;
 mod response_writer;
@@ -24,12 +23,13 @@ use tonic::{Status, Streaming};
 use self::{request_reader::RequestReader, response_writer::ResponseWriter};
 use crate::auth::StreamCaller;
 
-/// Batches appended and not yet answered; the window bounds their size.
+/// The maximum number of batches awaiting a response. The window bounds their total size.
 const BATCHES_MAX: usize = 64;
-/// Batches of responses that the connection has not taken.
+/// The maximum number of response batches waiting to be written to the connection.
 const RESPONSES_MAX: usize = 16;
 
-/// Runs the stream on tasks of the node; it ends with its requests, its key, the node, or the connection.
+/// Runs the stream on the node's tasks until the requests end, the key becomes invalid, the node stops or the
+/// connection closes.
 pub(super) fn serve(
     ingest: Ingest,
     caller: StreamCaller,
@@ -54,10 +54,10 @@ pub(super) fn serve(
     responses.map(Ok).chain(failure)
 }
 
-/// Hand-over from the request reader to the response writer, in stream order.
+/// An item passed from the request reader to the response writer, in stream order.
 enum StreamItem {
     Batch(StreamBatch),
-    /// Nothing follows; an error ends the stream with its status.
+    /// The last item. An error becomes the stream's final status.
     End(Result<(), Status>),
 }
 
@@ -65,11 +65,11 @@ enum StreamItem {
 struct StreamBatch {
     requests: Vec<PendingRequest>,
     inflight: InflightBatch,
-    /// Permits of the stream's window and of the node's admission; given back with the answer.
+    /// Permits from the stream's window and the node's memory budget. They are released when the response is sent.
     permits: Vec<OwnedSemaphorePermit>,
 }
 
-/// One request of a batch, to be answered.
+/// A request that awaits its response.
 struct PendingRequest {
     sequence: u64,
     events: usize,

@@ -15,7 +15,7 @@ use super::{
     position,
     publish_response::{malformed_request, request_too_large, results},
     publish_stream,
-    raw_service::{Answer, RawMethods},
+    raw_service::{RawMethods, ResponseFuture},
     wire::{self, RawCodec},
 };
 use crate::{
@@ -23,10 +23,9 @@ use crate::{
     problem::Problem,
 };
 
-/// Bytes of a request besides its events: tags, lengths, sequence.
+/// The allowance for tags, lengths and the sequence number, in addition to the events.
 const REQUEST_SLACK_BYTES: usize = 256 << 10;
 
-/// Methods of the service.
 #[derive(Clone)]
 pub(super) struct Publisher {
     ingest: Ingest,
@@ -41,17 +40,21 @@ impl Publisher {
         let tenant = tenant(&request)?;
         let request =
             wire::Request::parse(request.into_inner()).map_err(|error| malformed_request(&error))?;
-        let refused = |refusal: &Refusal| Problem::from(refusal);
+        let to_problem = |rejection: &Refusal| Problem::from(rejection);
         match request.len() {
-            0 => return Err(refused(&Refusal::invalid("event", "is required")).into()),
+            0 => return Err(to_problem(&Refusal::invalid("event", "is required")).into()),
             1 => {}
             _ => {
-                let refusal = Refusal::invalid("event", "is given more than once: use PublishBatch");
-                return Err(refused(&refusal).into());
+                let rejection = Refusal::invalid(
+                    "event",
+                    "appears more than once: use PublishBatch to publish several events",
+                );
+                return Err(to_problem(&rejection).into());
             }
         }
         let outcome = self.ingest.publish(tenant, request.events()).await.pop();
-        let committed = outcome.expect("one event has one outcome").map_err(|refusal| refused(&refusal))?;
+        let committed =
+            outcome.expect("one event has one outcome").map_err(|rejection| to_problem(&rejection))?;
         Ok(Response::new(PublishResponse {
             position: Some(position::to_api(committed.partition, committed.offset)),
             duplicate: committed.duplicate,
@@ -83,7 +86,7 @@ impl Publisher {
 impl RawMethods for Publisher {
     const NAME: &'static str = "fanfare.v1.PublisherService";
 
-    fn answer<B>(self, method: &str, request: http::Request<B>) -> Option<Answer>
+    fn handle<B>(self, method: &str, request: http::Request<B>) -> Option<ResponseFuture>
     where
         B: Body + Send + 'static,
         B::Error: Into<StdError> + Send + 'static,
@@ -111,7 +114,7 @@ impl RawMethods for Publisher {
     }
 }
 
-/// Replaces tonic's refusal to read a message that large: the one reason why a unary publish call answers OUT_OF_RANGE.
+/// Replaces tonic's error for an oversized message, which is the only cause of `OUT_OF_RANGE` in a unary publish.
 fn map_too_large(
     response: http::Response<tonic::body::Body>,
     limit_bytes: usize,

@@ -1,4 +1,4 @@
-//! Frame of a gRPC service that is written by hand, because its messages are raw bytes instead of generated structs.
+//! Support for hand-written gRPC services, which handle raw bytes instead of generated structs.
 
 use std::{
     convert::Infallible,
@@ -12,22 +12,22 @@ use tonic::{
     server::NamedService,
 };
 
-/// Methods of a hand-written service.
+/// The methods of a hand-written service.
 pub(crate) trait RawMethods: Clone + Send + Sync + 'static {
     /// The service's full name.
     const NAME: &'static str;
 
-    /// Answers a call of `method`; none if the service has no such method.
-    fn answer<B>(self, method: &str, request: http::Request<B>) -> Option<Answer>
+    /// Handles a call to `method`. Returns `None` if the service has no such method.
+    fn handle<B>(self, method: &str, request: http::Request<B>) -> Option<ResponseFuture>
     where
         B: Body + Send + 'static,
         B::Error: Into<StdError> + Send + 'static;
 }
 
-/// A call that is being answered.
-pub(crate) type Answer = BoxFuture<'static, http::Response<tonic::body::Body>>;
+/// A pending response.
+pub(crate) type ResponseFuture = BoxFuture<'static, http::Response<tonic::body::Body>>;
 
-/// A hand-written service.
+/// Adapts [`RawMethods`] to a tower service.
 #[derive(Clone)]
 pub(crate) struct RawService<M>(pub(crate) M);
 
@@ -52,8 +52,8 @@ where
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
         let uri = request.uri().clone();
         let method = uri.path().rsplit('/').next().unwrap_or_default();
-        match self.0.clone().answer(method, request) {
-            Some(answer) => answer.map(Ok).boxed(),
+        match self.0.clone().handle(method, request) {
+            Some(response) => response.map(Ok).boxed(),
             None => {
                 let status = Status::unimplemented("this service has no such method");
                 Box::pin(async move { Ok(status.into_http()) })

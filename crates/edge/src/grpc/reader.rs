@@ -1,4 +1,4 @@
-//! `fanfare.v1.ReaderService`, written by hand so that events go out as the bytes they were stored as.
+//! `fanfare.v1.ReaderService`, written by hand so that stored events are sent without being decoded.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use tower::service_fn;
 
 use super::{
     position,
-    raw_service::{Answer, RawMethods},
+    raw_service::{RawMethods, ResponseFuture},
     time, wire,
 };
 use crate::{
@@ -25,7 +25,6 @@ use crate::{
 
 const TYPES_MAX: usize = 100;
 
-/// Methods of the service.
 #[derive(Clone)]
 pub(super) struct Reader {
     events: EventReader,
@@ -43,8 +42,7 @@ impl Reader {
         let StreamCaller { tenant, key_end } = stream_caller(&request)?;
         let query = query(request.into_inner())?;
         let pages = self.events.open(tenant, query).await.map_err(Problem::from)?;
-        // Pages take memory until the connection has taken them, and until then the read counts against its limits:
-        // the stream owns the pages.
+        // The stream owns the pages, so the read counts against its limits until the connection has consumed them.
         let responses = stream::unfold(Some((pages, key_end)), async |open| {
             let (mut pages, mut key_end) = open?;
             let page = tokio::select! {
@@ -52,7 +50,7 @@ impl Reader {
                 key_ended = &mut key_end => return Some((Err(key_ended.into()), None)),
                 page = pages.next() => page?,
             };
-            let page = page.map(response).map_err(|refusal| Problem::from(refusal).into());
+            let page = page.map(response).map_err(|rejection| Problem::from(rejection).into());
             Some((page, Some((pages, key_end))))
         });
         Ok(Response::new(responses))
@@ -66,14 +64,14 @@ impl Reader {
         let GetEventRequest { id, source } = request.into_inner();
         for (field, value) in [("id", &id), ("source", &source)] {
             if value.is_empty() {
-                let message = format!("{field} is required: an event is known by its source and id");
+                let message = format!("{field} is required: an event is identified by its source and id");
                 return Err(Problem::request(Condition::RequestInvalid, field, message).into());
             }
         }
         for (field, value, bytes_max) in [("id", &id, ID_BYTES_MAX), ("source", &source, SOURCE_BYTES_MAX)] {
             if value.len() > bytes_max {
                 let message = format!(
-                    "{field} has {} bytes, and no event's {field} has more than {bytes_max}",
+                    "{field} is {} bytes long, but an event's {field} is limited to {bytes_max} bytes",
                     value.len()
                 );
                 return Err(Problem::request(Condition::RequestInvalid, field, message).into());
@@ -82,7 +80,8 @@ impl Reader {
         let newest = self.events.find(tenant, &source, &id).await.map_err(Problem::from)?;
         let Some((partition, event)) = newest else {
             let message = format!(
-                "no event with source {source:?} and id {id:?} is kept: check both, or it is past retention"
+                "no event with source {source:?} and id {id:?} was found: check both values, and note that \
+                     events are deleted after the retention period"
             );
             return Err(Problem::new(Condition::Unknown { kind: "event" }, message).into());
         };
@@ -93,7 +92,7 @@ impl Reader {
 impl RawMethods for Reader {
     const NAME: &'static str = "fanfare.v1.ReaderService";
 
-    fn answer<B>(self, method: &str, request: http::Request<B>) -> Option<Answer>
+    fn handle<B>(self, method: &str, request: http::Request<B>) -> Option<ResponseFuture>
     where
         B: Body + Send + 'static,
         B::Error: Into<StdError> + Send + 'static,
@@ -114,7 +113,8 @@ impl RawMethods for Reader {
 
 fn query(request: ReadEventsRequest) -> Result<ReadQuery, Problem> {
     if request.types.len() > TYPES_MAX {
-        let message = format!("at most {TYPES_MAX} types can be named: leave them out to read all");
+        let message =
+            format!("at most {TYPES_MAX} types are allowed: list fewer, or omit them to read all types");
         return Err(Problem::request(Condition::RequestInvalid, "types", message));
     }
     Ok(ReadQuery {

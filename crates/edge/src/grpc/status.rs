@@ -1,4 +1,4 @@
-//! Problems in gRPC: a status with google.rpc details, of a call or of one event in a response.
+//! Converts problems to gRPC statuses with `google.rpc` details, for a whole call or for one event.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -8,10 +8,10 @@ use tonic_types::{ErrorDetails, PreconditionViolation, QuotaViolation, StatusExt
 
 use crate::problem::{Detail, FieldProblem, Problem, Retry, Row};
 
-/// Domain of every `ErrorInfo`.
+/// The domain of every `ErrorInfo`.
 const DOMAIN: &str = "fanfare.dev";
-/// A status travels in HTTP headers, of which clients take 8 KiB: most of its message, which is there twice and may take
-/// three bytes for each of its own; of a name; and of all wrong fields together.
+/// A status is sent in HTTP headers, which clients limit to 8 KiB, so its parts are truncated to these lengths. The
+/// message appears twice, and percent-encoding can triple its size.
 const MESSAGE_BYTES_MAX: usize = 768;
 const SHORT_MESSAGE_BYTES_MAX: usize = 96;
 const NAME_BYTES_MAX: usize = 256;
@@ -50,13 +50,13 @@ impl From<Problem> for Status {
     }
 }
 
-/// The status as a part of a message.
+/// Returns the status as a message that can be embedded in a response.
 pub(super) fn embedded(problem: Problem) -> pb::Status {
-    // The details of a status are the message of the same name.
-    pb::Status::decode(Status::from(problem).details()).expect("a status has the details that it was made of")
+    // The details of a tonic status are an encoded `google.rpc.Status`.
+    pb::Status::decode(Status::from(problem).details()).expect("the status details were just encoded")
 }
 
-/// The same with code, reason and retry advice alone, and the beginning of its message.
+/// Like [`embedded`], but includes only the code, the reason, the retry delay and the start of the message.
 pub(super) fn embedded_short(problem: &Problem) -> pb::Status {
     let Row { code, reason, retry, .. } = problem.row();
     let mut details = ErrorDetails::with_error_info(reason, DOMAIN, HashMap::new());
@@ -64,17 +64,17 @@ pub(super) fn embedded_short(problem: &Problem) -> pb::Status {
         details.set_retry_info(Some(after));
     }
     let status = Status::with_error_details(code, cut(problem.message(), SHORT_MESSAGE_BYTES_MAX), details);
-    pb::Status::decode(status.details()).expect("a status has the details that it was made of")
+    pb::Status::decode(status.details()).expect("the status details were just encoded")
 }
 
-/// Adds as many wrong fields as have room together.
+/// Adds as many field violations as fit in [`FIELDS_BYTES_MAX`].
 fn add_fields(details: &mut ErrorDetails, fields: &[FieldProblem]) {
-    let mut room = FIELDS_BYTES_MAX;
+    let mut remaining = FIELDS_BYTES_MAX;
     for problem in fields {
         let field = cut(&problem.field, NAME_BYTES_MAX);
         let description = cut(&problem.description, DESCRIPTION_BYTES_MAX);
-        let Some(left) = room.checked_sub(field.len() + description.len()) else { break };
-        room = left;
+        let Some(left) = remaining.checked_sub(field.len() + description.len()) else { break };
+        remaining = left;
         details.add_bad_request_violation(field, description);
     }
 }
@@ -86,7 +86,7 @@ fn retry_after(retry: Retry) -> Option<Duration> {
     }
 }
 
-/// A name or value that may be a client's own.
+/// Truncates a name or value that may come from the client.
 fn short(text: &str) -> String {
     cut(text, NAME_BYTES_MAX).to_owned()
 }
@@ -104,11 +104,11 @@ mod tests {
     use super::*;
     use crate::problem::Condition;
 
-    /// Headers that clients accept, less room for those of HTTP itself.
+    /// The header size that clients accept, minus an allowance for the standard HTTP headers.
     const HEADERS_BYTES_MAX: usize = (8 << 10) - 256;
 
     #[test]
-    fn status_fits_into_the_headers_that_clients_accept_whatever_it_repeats() {
+    fn status_fits_client_header_limit_for_any_input() {
         for long in ["x".repeat(2 << 20), "\u{1}".repeat(2 << 20), "ä".repeat(1 << 20)] {
             let fields = (0..100).map(|_| FieldProblem::new(long.clone(), long.clone())).collect();
             let details = [

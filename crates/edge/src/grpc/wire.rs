@@ -1,6 +1,6 @@
-//! Requests and responses whose events are raw bytes, identical on the wire to the generated messages.
+//! Requests and responses that hold events as raw bytes. They are wire-compatible with the generated messages.
 //!
-//! A request is kept as the one buffer it arrived in; its events are ranges of that buffer.
+//! A request keeps the buffer it arrived in, and its events are ranges of that buffer.
 
 use std::{marker::PhantomData, ops::Range};
 
@@ -13,11 +13,11 @@ use tonic::{
 };
 use tonic_prost::ProstEncoder;
 
-/// Most events of one request. Bounds the answer, whose results are larger than the smallest events.
+/// The maximum number of events per request. This bounds the response, since a result can be larger than its event.
 pub(crate) const EVENTS_MAX: usize = 10_000;
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Leaves requests as raw bytes; encodes responses `R` by prost.
+/// A codec that leaves requests as raw bytes and encodes responses with prost.
 pub(crate) struct RawCodec<R> {
     response: PhantomData<R>,
 }
@@ -58,16 +58,16 @@ impl Decoder for RawDecoder {
     }
 }
 
-/// Reason why bytes are not a request.
+/// The reason why a request cannot be parsed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RequestError {
-    #[error("the request is not the protobuf message it should be")]
+    #[error("the request is not a valid protobuf message for this method")]
     Malformed,
-    #[error("the request has more than {EVENTS_MAX} events: split it")]
+    #[error("the request has more than {EVENTS_MAX} events: split it into several requests")]
     TooManyEvents,
 }
 
-/// A request of any of the publish calls: its buffer, and the ranges of its events.
+/// A request for any publish method, as a buffer and the ranges of its events.
 #[derive(Debug, Default)]
 pub(crate) struct Request {
     message: Bytes,
@@ -77,7 +77,7 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// Reads a PublishRequest or a PublishBatchRequest: both have their events in field 1.
+    /// Parses a `PublishRequest` or a `PublishBatchRequest`. Both have their events in field 1.
     pub(crate) fn parse(message: Bytes) -> Result<Self, RequestError> {
         Self::read(message, |request, tag, value| match (tag, value) {
             (1, Value::Bytes(event)) => request.push(event),
@@ -86,7 +86,7 @@ impl Request {
         })
     }
 
-    /// Reads a PublishStreamRequest.
+    /// Parses a `PublishStreamRequest`.
     pub(crate) fn parse_stream(message: Bytes) -> Result<Self, RequestError> {
         Self::read(message, |request, tag, value| {
             match (tag, value) {
@@ -157,7 +157,7 @@ enum Value {
     Bytes(Range<usize>),
 }
 
-/// `fanfare.v1.StoredEvent` with the event's own bytes.
+/// `fanfare.v1.StoredEvent`, with the event as raw bytes.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct StoredEvent {
     #[prost(message, optional, tag = "1")]

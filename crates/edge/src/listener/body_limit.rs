@@ -1,8 +1,7 @@
-//! Limit of the memory of requests that are being received, for the whole node: a request beyond it is refused at once.
+//! Limits the memory for incoming requests across the node. A request that exceeds the limit is rejected immediately.
 //!
-//! Bytes that a connection has sent and nobody has read are bounded by its windows, see `connection_limits`. From there
-//! bytes go into the message that is being put together, and are counted here until the request is answered; on a
-//! stream, until its reader has taken the message and asks for the next.
+//! Unread bytes are bounded by flow control (see `connection_limits`). Once read, they count against this limit until
+//! the response is ready or, on a stream, until the reader asks for the next message.
 
 use std::{
     future::Future,
@@ -23,31 +22,31 @@ use tonic::Status;
 use super::overloaded;
 use crate::problem::{Condition, Problem};
 
-/// A request that is not received whole in this time is given up, and its memory with it.
+/// A request that is not fully received within this time fails, which frees its memory.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
 const MESSAGE_HEADER_BYTES: usize = 5;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Caller of a call, by its key; none without one.
+/// The account that made a request, or `None` if the request is unauthenticated.
 pub(super) type Caller = Option<AccountId>;
 
-/// Bytes of all requests that are being received; each caller has its share.
+/// The memory budget for incoming requests, shared fairly among callers.
 #[derive(Clone)]
 pub(super) struct ReceiveBudget(FairLimiter<Caller>);
 
-/// Bytes that one request has of the budget; given back when its body and its answer are done.
+/// One request's part of the budget. It is released once the body is dropped and the response is ready.
 pub(super) struct BudgetShare(Mutex<FairPermit<Caller>>);
 
 impl ReceiveBudget {
-    /// One caller has at most `caller_bytes_max`, and no more than are free for others.
+    /// One caller can hold at most `caller_bytes_max`, and never more than it leaves free for others.
     pub(super) fn new(bytes_max: usize, caller_bytes_max: usize) -> Self {
         Self(FairLimiter::new(bytes_max, caller_bytes_max))
     }
 
-    /// An empty share.
+    /// Returns an empty share for `caller`.
     pub(super) fn share(&self, caller: Caller) -> Arc<BudgetShare> {
-        let nothing = self.0.try_acquire(caller, 0).expect("nothing is always free");
+        let nothing = self.0.try_acquire(caller, 0).expect("acquiring zero bytes always succeeds");
         Arc::new(BudgetShare(Mutex::new(nothing)))
     }
 
@@ -64,31 +63,31 @@ impl BudgetShare {
     /// If that would exceed the node's budget or the caller's share of it.
     pub(super) fn reserve(&self, bytes: usize) -> Result<(), Problem> {
         let message = "too much request data is in flight on this node or for this account: retry after the given delay";
-        if self.try_take(bytes) { Ok(()) } else { Err(overloaded(message)) }
+        if self.try_reserve(bytes) { Ok(()) } else { Err(overloaded(message)) }
     }
 
-    /// Takes `bytes` more; false if the budget has no room for them.
-    fn try_take(&self, bytes: usize) -> bool {
+    /// Reserves `bytes` more. Returns false if the budget does not allow it.
+    fn try_reserve(&self, bytes: usize) -> bool {
         self.0.lock().try_grow(bytes)
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         self.0.lock().shrink(bytes);
     }
 }
 
-/// Content of a request's body.
+/// What a request body contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BodyKind {
-    /// One message, which is in memory until the call is answered.
+    /// One gRPC message, which stays in memory until the response is ready.
     Message,
-    /// Messages one after the other; each is freed when the next is asked for.
+    /// A stream of gRPC messages. Each is released when the next is requested.
     Messages,
-    /// Bytes without gRPC's framing, which are in memory until the call is answered.
+    /// A body without gRPC framing, which stays in memory until the response is ready.
     Document,
 }
 
-/// The body of a request, counted against the budget.
+/// A request body that counts against the budget.
 pub(super) struct LimitedBody<B> {
     body: B,
     share: Arc<BudgetShare>,
@@ -118,13 +117,13 @@ impl<B> LimitedBody<B> {
         let before = self.framing.whole;
         self.framing.add(data);
         if self.framing.whole > before {
-            // The next message, which may have begun already, has a timeout of its own.
+            // The next message, which may already have started, gets its own timeout.
             self.deadline = None;
         }
         Ok(())
     }
 
-    /// Ready when no byte has come for too long. Only a stream may rest, and only between messages.
+    /// Returns `Ready` once the current message has taken too long. A stream may be idle between messages.
     fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.kind == BodyKind::Messages && self.framing.is_between_messages() {
             return Poll::Pending;
@@ -147,7 +146,7 @@ where
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         if self.kind == BodyKind::Messages {
             let read = self.framing.take_whole();
-            self.share.give_back(read);
+            self.share.release(read);
         }
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
             ready!(self.poll_timeout(context));
@@ -172,17 +171,17 @@ where
     }
 }
 
-/// Boundaries of messages, by gRPC's length prefixes.
+/// Tracks message boundaries using gRPC's length prefixes.
 #[derive(Debug, Default)]
 struct Framing {
-    /// A length prefix, `prefix_bytes` of which have arrived.
+    /// The current length prefix, of which `prefix_bytes` bytes have arrived.
     prefix: [u8; MESSAGE_HEADER_BYTES],
     prefix_bytes: usize,
-    /// Bytes of the current message that have not arrived.
+    /// The bytes of the current message that have yet to arrive.
     missing: usize,
-    /// Bytes of whole messages that were not taken yet.
+    /// The bytes of complete messages that have not been released.
     whole: usize,
-    /// Bytes of the current message that have arrived, its prefix included.
+    /// The bytes of the current message that have arrived, including its prefix.
     current: usize,
 }
 
@@ -223,7 +222,7 @@ impl Framing {
         self.current == 0
     }
 
-    /// Bytes of the messages that became whole since the last call.
+    /// Returns the size of the messages completed since the last call.
     fn take_whole(&mut self) -> usize {
         std::mem::take(&mut self.whole)
     }
@@ -264,7 +263,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_times_out_and_a_stream_may_rest_between_messages() {
+    async fn partial_message_times_out_but_idle_stream_does_not() {
         let budget = ReceiveBudget::new(200, 200);
         let message: &[u8] = &[0, 0, 0, 0, 2, 7, 7];
         for (kind, sent, late) in [
@@ -289,9 +288,9 @@ mod tests {
         assert_eq!(budget.used(), 0);
     }
 
-    /// A producer's chunks end where its buffer does.
+    /// A client's chunk boundaries need not match message boundaries.
     #[tokio::test]
-    async fn each_message_has_its_own_timeout_wherever_chunks_end() {
+    async fn each_message_has_its_own_timeout_regardless_of_chunking() {
         let (sender, chunks) = mpsc::channel(1);
         let body = StreamBody::new(ReceiverStream::new(chunks));
         let mut limited =
@@ -299,7 +298,7 @@ mod tests {
         let message: &[u8] = &[0, 0, 0, 0, 2, 7, 7];
         let mut sent = message.repeat(4);
         sent.rotate_left(6);
-        for (chunk, goes_on) in [
+        for (chunk, continues) in [
             (&message[..6], false),
             (&sent[..7], false),
             (&sent[7..14], false),
@@ -309,23 +308,23 @@ mod tests {
             sender.send(Ok::<_, BoxError>(Frame::data(Bytes::copy_from_slice(chunk)))).await.unwrap();
             limited.frame().await.unwrap().unwrap();
             let is_running = limited.deadline.is_some();
-            assert_eq!(is_running, goes_on, "{chunk:?}");
+            assert_eq!(is_running, continues, "{chunk:?}");
             assert!(limited.frame().now_or_never().is_none(), "nothing more has arrived");
-            assert!(limited.deadline.is_some(), "a message has begun");
+            assert!(limited.deadline.is_some(), "a message has started");
         }
     }
 
     #[test]
-    fn bytes_beyond_a_callers_share_are_refused_until_some_are_given_back() {
+    fn bytes_beyond_callers_share_are_rejected_until_released() {
         let budget = ReceiveBudget::new(120, 120);
         let first = budget.share(Some(AccountId::from_bytes([1; 16])));
         let second = budget.share(Some(AccountId::from_bytes([2; 16])));
-        assert!(first.try_take(60) && !first.try_take(1), "half is free for others");
-        assert!(second.try_take(20) && !second.try_take(30));
-        first.give_back(40);
-        assert!(second.try_take(20));
+        assert!(first.try_reserve(60) && !first.try_reserve(1), "half stays free for others");
+        assert!(second.try_reserve(20) && !second.try_reserve(30));
+        first.release(40);
+        assert!(second.try_reserve(20));
         drop(second);
-        assert!(first.try_take(40) && !first.try_take(1));
+        assert!(first.try_reserve(40) && !first.try_reserve(1));
         drop(first);
         assert_eq!(budget.used(), 0);
     }

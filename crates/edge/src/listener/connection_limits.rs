@@ -1,4 +1,4 @@
-//! Limits of connections: their number, and the bytes that each may send before they are read.
+//! Limits the number of connections and the unread bytes that each can buffer.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,45 +11,45 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// HTTP/2's own smallest connection window.
+/// HTTP/2's initial connection window, which cannot be reduced.
 const WINDOW_MIN: usize = 65_535;
 const FRAME_MIN: usize = 16 << 10;
 const FRAME_MAX: usize = 1 << 20;
-/// More than this in flight on one connection only adds latency.
+/// A larger buffer on one connection only adds latency.
 const CONNECTION_BYTES_MAX: usize = 5 << 20;
-/// Smallest share of a connection.
+/// The minimum buffer memory of a connection.
 pub const CONNECTION_BYTES_MIN: usize = WINDOW_MIN + FRAME_MIN;
-/// A connection gets this part of the free bytes, so that late connections get a good share, too.
+/// A new connection gets the free memory divided by this number, so that enough remains for later ones.
 const PART_OF_FREE: usize = 32;
 
-/// Longest wait for the place of a connection that was closed for another one.
+/// How long to wait for an evicted connection to release its slot.
 const EVICTION_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Permits for connections. Each has a share of the memory for bytes that were received and not read.
+/// Issues connection permits, each with a share of the receive buffer memory.
 ///
-/// A connection without a key gives way, the oldest first, when there is no place for a new one; a client that has a
-/// key shows it with its first call. Accounts leave a quarter of all places to connections without a key.
+/// When all slots are in use, the oldest unauthenticated connection is evicted. A legitimate client authenticates with
+/// its first request. A quarter of the slots is reserved for unauthenticated connections.
 #[derive(Clone)]
-pub(super) struct ConnectionLimiter(Arc<Places>);
+pub(super) struct ConnectionLimiter(Arc<Slots>);
 
-struct Places {
+struct Slots {
     permits: Arc<Semaphore>,
-    /// Bytes beyond the smallest share of every connection that no connection has.
+    /// The unallocated memory beyond every connection's minimum share.
     extra_free: Mutex<usize>,
     accounts: FairLimiter<AccountId>,
     keyless: Mutex<KeylessConnections>,
 }
 
-/// Connections that have not shown a key, in the order in which they were accepted.
+/// The connections that have not authenticated, oldest first.
 #[derive(Default)]
 struct KeylessConnections {
     next: u64,
     evictions: BTreeMap<u64, CancellationToken>,
 }
 
-/// Permit of one connection; given back when dropped.
+/// The permit for one connection. Dropping it releases the slot and the memory.
 pub(super) struct ConnectionPermit {
-    places: Arc<Places>,
+    slots: Arc<Slots>,
     number: u64,
     evicted: CancellationToken,
     extra: usize,
@@ -58,12 +58,12 @@ pub(super) struct ConnectionPermit {
 }
 
 impl ConnectionLimiter {
-    /// `bytes_max` holds at least [`CONNECTION_BYTES_MIN`] for each of `connections_max`.
+    /// `bytes_max` must allow [`CONNECTION_BYTES_MIN`] for each of `connections_max` connections.
     pub(super) fn new(connections_max: usize, bytes_max: usize) -> Self {
         let connections_max = connections_max.min(Semaphore::MAX_PERMITS);
         let extra_free = bytes_max.saturating_sub(connections_max.saturating_mul(CONNECTION_BYTES_MIN));
         let accounts_max = (connections_max - connections_max / 4).max(1);
-        Self(Arc::new(Places {
+        Self(Arc::new(Slots {
             permits: Arc::new(Semaphore::new(connections_max)),
             extra_free: Mutex::new(extra_free),
             accounts: FairLimiter::new(accounts_max, accounts_max),
@@ -71,9 +71,9 @@ impl ConnectionLimiter {
         }))
     }
 
-    /// None if as many connections are open as there may be, all of them with a key.
+    /// Acquires a permit, evicting an unauthenticated connection if necessary. Returns `None` if no slot can be freed.
     pub(super) async fn acquire(&self) -> Option<Arc<ConnectionPermit>> {
-        let Places { permits, extra_free, keyless, .. } = &*self.0;
+        let Slots { permits, extra_free, keyless, .. } = &*self.0;
         let permit = match permits.clone().try_acquire_owned() {
             Ok(permit) => permit,
             Err(_) => {
@@ -94,40 +94,41 @@ impl ConnectionLimiter {
         keyless.next += 1;
         keyless.evictions.insert(number, evicted.clone());
         drop(keyless);
-        let (places, account) = (self.0.clone(), Mutex::default());
-        Some(Arc::new(ConnectionPermit { places, number, evicted, extra, account, _permit: permit }))
+        let (slots, account) = (self.0.clone(), Mutex::default());
+        Some(Arc::new(ConnectionPermit { slots, number, evicted, extra, account, _permit: permit }))
     }
 }
 
 impl ConnectionPermit {
-    /// A call with a key of `account` arrived. False if the account has its share of the connections without this one.
+    /// Assigns the connection to `account`. Returns false if the account has already reached its connection limit.
     pub(super) fn belongs_to(&self, account: AccountId) -> bool {
         let mut held = self.account.lock();
         if held.is_none() {
-            *held = self.places.accounts.try_acquire(account, 1);
+            *held = self.slots.accounts.try_acquire(account, 1);
             if held.is_some() {
-                self.places.keyless.lock().evictions.remove(&self.number);
+                self.slots.keyless.lock().evictions.remove(&self.number);
             }
         }
         held.is_some()
     }
 
-    /// Ends when the connection must give way to another one.
+    /// Completes when the connection is evicted.
     pub(super) async fn evicted(&self) {
         self.evicted.cancelled().await;
     }
 
-    /// Largest frame: HTTP/2 buffers a frame whole before it is read.
+    /// Returns the maximum frame size. HTTP/2 buffers a whole frame before it can be read.
     pub(super) fn frame_bytes_max(&self) -> usize {
         (self.share() / 5).clamp(FRAME_MIN, FRAME_MAX)
     }
 
-    /// HTTP/2 credit of the connection.
+    /// Returns the HTTP/2 connection window.
     pub(super) fn window_bytes(&self) -> usize {
         self.share() - self.frame_bytes_max()
     }
 
-    /// HTTP/2 credit of one stream: a stream that is not read must not hold up the others.
+    /// Returns the HTTP/2 stream window. It is smaller than the connection window so that an unread stream cannot block
+    /// the others.
     pub(super) fn stream_window_bytes(&self) -> usize {
         (self.window_bytes() / 2).max(WINDOW_MIN)
     }
@@ -139,8 +140,8 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        *self.places.extra_free.lock() += self.extra;
-        self.places.keyless.lock().evictions.remove(&self.number);
+        *self.slots.extra_free.lock() += self.extra;
+        self.slots.keyless.lock().evictions.remove(&self.number);
     }
 }
 
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_connections_together_never_get_more_than_there_is() {
+    async fn total_buffer_memory_stays_within_limit() {
         for (connections_max, bytes_max) in [(512, 256 << 20), (10, 1 << 20), (3, 3 * CONNECTION_BYTES_MIN)] {
             let limiter = ConnectionLimiter::new(connections_max, bytes_max);
             let mut permits = Vec::new();
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dropped_permit_gives_its_whole_share_back() {
+    async fn dropped_permit_releases_its_memory() {
         let limiter = ConnectionLimiter::new(2, 256 << 20);
         let window = limiter.acquire().await.map(|permit| permit.window_bytes());
         assert_eq!(window, Some(4 << 20));
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_of_one_account_leave_room_for_others() {
+    async fn one_account_cannot_use_all_connections() {
         let limiter = ConnectionLimiter::new(512, 256 << 20);
         let mut held = Vec::new();
         while let Some(permit) = with_key(&limiter, 1).await {
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_without_a_key_give_way_to_the_newest() {
+    async fn oldest_unauthenticated_connection_is_evicted() {
         let limiter = ConnectionLimiter::new(4, 4 * CONNECTION_BYTES_MIN);
         let keyed = with_key(&limiter, 1).await.unwrap();
         let mut keyless = Vec::new();

@@ -1,4 +1,4 @@
-//! Limits of calls: each takes a permit of the node, and is counted while it is received.
+//! Limits concurrent requests. Each request holds a permit, and its body counts against the memory budget.
 
 use std::{
     convert::Infallible,
@@ -30,19 +30,19 @@ use crate::{
     problem::Problem,
 };
 
-/// The one method that clients stream requests to.
+/// The only method with a request stream.
 pub(super) const STREAMING_CALL: &str = "/fanfare.v1.PublisherService/PublishStream";
-/// The probe of orchestrators. Each connection has its own permits for it: with shared permits, one client that takes
-/// all of them would get the node killed.
+/// The health check that orchestrators call. Each connection has its own permits for it. If they were shared, one
+/// client could exhaust them and get the node killed.
 pub(super) const CHECK_CALL: &str = "/grpc.health.v1.Health/Check";
 const CHECKS_MAX: usize = 4;
 const CHECK_BYTES_MAX: usize = 16 << 10;
-/// Calls that need no key have few permits and little memory of their own, so that they cannot take those of tenants.
+/// Methods that need no API key have their own small limits, so that they cannot starve authenticated requests.
 const OPEN_CALLS: &str = "/grpc.";
 const OPEN_REQUESTS_MAX: usize = 64;
 const OPEN_BYTES_MAX: usize = 1 << 20;
 
-/// Permits for calls at once, and memory for requests being received. No caller takes all of them.
+/// Permits for concurrent requests and memory for their bodies. No single caller can use all of either.
 #[derive(Clone)]
 struct CallLimits {
     permits: FairLimiter<Caller>,
@@ -55,7 +55,7 @@ impl CallLimits {
         Self { permits: FairLimiter::new(calls_max, calls_max), receiving }
     }
 
-    /// The same for callers that are one: those without a key.
+    /// Creates limits for unauthenticated requests, which all count as one caller.
     fn of_one(calls_max: usize, receiving_bytes_max: usize) -> Self {
         // A single owner gets half of a fair limit.
         let receiving = ReceiveBudget::new(receiving_bytes_max * 2, receiving_bytes_max);
@@ -91,7 +91,7 @@ impl SharedRoutes {
     }
 }
 
-/// Calls of a connection. Only calls with a key keep it open: any other peer could hold it for ever.
+/// Tracks a connection's requests. Only authenticated ones keep it open, or anyone could hold it indefinitely.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionActivity {
     called: AtomicBool,
@@ -100,7 +100,7 @@ pub(super) struct ConnectionActivity {
 }
 
 impl ConnectionActivity {
-    /// Number of calls with a key that were served; none while one is running.
+    /// Returns the number of authenticated requests served, or `None` while a request is in flight.
     pub(super) fn served_if_idle(&self) -> Option<usize> {
         (self.running.load(Ordering::Acquire) == 0).then(|| self.served.load(Ordering::Acquire))
     }
@@ -109,13 +109,13 @@ impl ConnectionActivity {
         self.called.store(true, Ordering::Release);
     }
 
-    /// True after any call, with a key or without.
+    /// Returns true if any request has arrived, authenticated or not.
     pub(super) fn was_called(&self) -> bool {
         self.called.load(Ordering::Acquire)
     }
 }
 
-/// The service of one connection.
+/// The service for one connection.
 pub(super) struct LimitedRoutes {
     shared: SharedRoutes,
     checks: CallLimits,
@@ -133,17 +133,15 @@ impl LimitedRoutes {
         Self { shared, checks, activity, connection }
     }
 
-    /// The caller of a call that may need a key.
-    ///
-    /// # Errors
-    /// If the caller's account has its share of the connections without this one.
+    /// Identifies the caller. Fails if its account has already reached its connection limit.
     fn caller(&self, headers: &HeaderMap) -> Result<Caller, Problem> {
         let Some(account) = (self.shared.served.identify)(headers) else { return Ok(None) };
         if self.connection.belongs_to(account) {
             return Ok(Some(account));
         }
         Err(overloaded(
-            "the account has as many connections open as it may: close some, or use one for more calls",
+            "the account has reached its connection limit: close some connections, or reuse one for several \
+                 requests",
         ))
     }
 }
@@ -168,7 +166,10 @@ impl hyper::service::Service<Request<Incoming>> for LimitedRoutes {
         };
         let permitted = caller.and_then(|caller| {
             let permit = limits.permits.try_acquire(caller, 1).ok_or_else(|| {
-                overloaded("the node serves as many calls as it can, or as it can of one account: retry after the time given")
+                overloaded(
+                    "too many requests are in flight on this node or for this account: retry after the given \
+                    delay",
+                )
             })?;
             Ok((permit, limits.receiving.share(caller)))
         });
@@ -193,18 +194,18 @@ impl hyper::service::Service<Request<Incoming>> for LimitedRoutes {
         let request = Request::from_parts(parts, LimitedBody::new(body, share.clone(), kind));
         let mut router = self.shared.served.router.clone();
         Box::pin(async move {
-            let answer = router.call(request).await;
+            let result = router.call(request).await;
             drop(share);
-            answer
+            result
                 .map(|response| response.map(|body| LimitedResponse { body, _open: (running, Some(permit)) }))
         })
     }
 }
 
-/// A tenant's call, from beginning to end.
+/// Tracks a request to an authenticated route until it is dropped.
 struct RunningCall {
     activity: Arc<ConnectionActivity>,
-    /// A call without a valid key does not keep its connection open.
+    /// A request without a valid key does not keep its connection open.
     has_key: bool,
 }
 
@@ -217,13 +218,13 @@ impl RunningCall {
 
 impl Drop for RunningCall {
     fn drop(&mut self) {
-        // In this order: an observer that sees no running call must see this one as served.
+        // The order matters: an observer that sees no running request must also see this one as served.
         self.activity.served.fetch_add(usize::from(self.has_key), Ordering::AcqRel);
         self.activity.running.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
-/// The body of a response; its call holds its permit until the body is sent.
+/// A response body that holds its request's permit until it has been sent.
 pub(super) struct LimitedResponse {
     body: AxumBody,
     _open: (Option<RunningCall>, Option<FairPermit<Caller>>),

@@ -1,4 +1,4 @@
-//! The listener as clients see it: over TCP, with a service that reads when it is told to.
+//! Tests the listener over TCP, using a service whose reads the test controls.
 
 mod tls;
 
@@ -31,7 +31,7 @@ use tower::Service;
 use super::*;
 use crate::listener::request_limits::{CHECK_CALL, STREAMING_CALL};
 
-/// Longer than anything here takes on a busy machine; a test that waits this long has failed.
+/// Long enough for a busy machine. A test that waits this long has failed.
 const DEADLINE: Duration = Duration::from_secs(60);
 const CALL: &str = "/fanfare.v1.PublisherService/Publish";
 const WATCH_CALL: &str = "/grpc.health.v1.Health/Watch";
@@ -46,7 +46,7 @@ const LIMITS: ListenerLimits = ListenerLimits {
 
 type SomeBody = http_body_util::combinators::BoxBody<Bytes, Infallible>;
 
-/// Reads a request's body, then answers with its size. A stream is read a frame for each turn it is given.
+/// Reads the request body and responds with its size. For a stream, it reads one frame each time the test allows it.
 #[derive(Clone)]
 struct Reading {
     turns: Arc<Semaphore>,
@@ -137,7 +137,7 @@ impl Listener {
         Client { sender, authority: self.address, account: None }
     }
 
-    /// A connection that says nothing.
+    /// Opens a connection and sends nothing.
     async fn connect_silently(&self) -> TcpStream {
         TcpStream::connect(self.address).await.unwrap()
     }
@@ -147,7 +147,7 @@ impl Listener {
 struct Client {
     sender: SendRequest<SomeBody>,
     authority: SocketAddr,
-    /// None without a key.
+    /// `None` for an unauthenticated client.
     account: Option<u8>,
 }
 
@@ -156,9 +156,9 @@ impl Client {
         Self { account: Some(account), ..self }
     }
 
-    /// The answer to a call, or its refusal.
+    /// Makes a call and returns its response or error.
     async fn call(&mut self, path: &str, body: SomeBody) -> Result<String, Status> {
-        let response = timeout(DEADLINE, self.send(path, body)).await.expect("it answers in time");
+        let response = timeout(DEADLINE, self.send(path, body)).await.expect("the response arrives in time");
         if let Some(status) = Status::from_header_map(response.headers()) {
             return Err(status);
         }
@@ -182,7 +182,7 @@ impl Client {
     }
 }
 
-/// One message of `size` bytes, with its prefix.
+/// Returns a gRPC message of `size` bytes with its length prefix.
 fn message(size: u32) -> Vec<u8> {
     let mut message = vec![0];
     message.extend(size.to_be_bytes());
@@ -194,7 +194,7 @@ fn whole(bytes: Vec<u8>) -> SomeBody {
     Full::from(bytes).boxed()
 }
 
-/// A body that is sent as the test says.
+/// Returns a body whose frames the test sends.
 fn by_hand() -> (mpsc::Sender<Result<Frame<Bytes>, Infallible>>, SomeBody) {
     let (sender, parts) = mpsc::channel(8);
     (sender, BodyExt::boxed(StreamBody::new(ReceiverStream::new(parts))))
@@ -206,8 +206,8 @@ fn part(bytes: &[u8]) -> Result<Frame<Bytes>, Infallible> {
 
 async fn is_closed(stream: &mut TcpStream) {
     let mut read = Vec::new();
-    // Reset or ended: closed either way.
-    drop(timeout(DEADLINE, stream.read_to_end(&mut read)).await.expect("it is closed in time"));
+    // Both a reset and EOF mean that the connection is closed.
+    drop(timeout(DEADLINE, stream.read_to_end(&mut read)).await.expect("the connection closes in time"));
 }
 
 fn refused(status: &Status) -> (Code, bool) {
@@ -241,11 +241,11 @@ async fn connections_beyond_the_limit_are_closed_until_one_ends() {
             }
         }
     };
-    timeout(DEADLINE, served).await.expect("the place of the one that left is free");
+    timeout(DEADLINE, served).await.expect("the closed connection's slot is released");
 }
 
 #[tokio::test]
-async fn calls_beyond_the_limit_are_overloaded_except_probes() {
+async fn excess_calls_are_rejected_except_health_checks() {
     let listener = Listener::start(LIMITS).await;
     let mut client = listener.connect().await;
     let mut open = Vec::new();
@@ -254,7 +254,8 @@ async fn calls_beyond_the_limit_are_overloaded_except_probes() {
         let mut client = client.clone().of(account);
         open.push((sender, listener.tasks.spawn(async move { client.call(CALL, body).await })));
     }
-    until("all have begun", || listener.service.begun.load(Ordering::SeqCst) == LIMITS.requests_max).await;
+    until("all calls have started", || listener.service.begun.load(Ordering::SeqCst) == LIMITS.requests_max)
+        .await;
     let refusal = client.call(CALL, whole(message(1))).await.unwrap_err();
     assert_eq!(refused(&refusal), (Code::ResourceExhausted, true));
     client.call(CHECK_CALL, whole(message(0))).await.unwrap();
@@ -267,7 +268,7 @@ async fn calls_beyond_the_limit_are_overloaded_except_probes() {
 }
 
 #[tokio::test]
-async fn connections_without_a_key_give_way_to_others() {
+async fn unauthenticated_connections_are_evicted() {
     let listener = Listener::start(ListenerLimits { connections_max: 2, ..LIMITS }).await;
     let mut keyless = (listener.connect().await, listener.connect().await);
     for client in [&mut keyless.0, &mut keyless.1] {
@@ -280,7 +281,7 @@ async fn connections_without_a_key_give_way_to_others() {
 }
 
 #[tokio::test]
-async fn one_account_leaves_calls_for_others() {
+async fn one_account_cannot_use_all_call_permits() {
     let listener = Listener::start(ListenerLimits { requests_max: 8, ..LIMITS }).await;
     let mut client = listener.connect().await.of(1);
     let mut open = Vec::new();
@@ -289,7 +290,7 @@ async fn one_account_leaves_calls_for_others() {
         let mut client = client.clone();
         open.push((sender, listener.tasks.spawn(async move { client.call(STREAMING_CALL, body).await })));
     }
-    until("all have begun", || listener.service.begun.load(Ordering::SeqCst) == 4).await;
+    until("all calls have started", || listener.service.begun.load(Ordering::SeqCst) == 4).await;
     let refusal = client.call(CALL, whole(message(1))).await.unwrap_err();
     assert_eq!(refused(&refusal), (Code::ResourceExhausted, true));
     let mut other = listener.connect().await.of(2);
@@ -297,11 +298,15 @@ async fn one_account_leaves_calls_for_others() {
 }
 
 #[tokio::test]
-async fn calls_without_a_key_take_neither_the_probes_nor_the_memory_of_others() {
+async fn unauthenticated_calls_cannot_starve_health_checks_or_accounts() {
     let listener = Listener::start(ListenerLimits { arriving_bytes_max: 64 << 20, ..LIMITS }).await;
     let (mut client, mut other) = (listener.connect().await, listener.connect().await);
     let refusal = client.call(WATCH_CALL, whole(message(2 << 20))).await.unwrap_err();
-    assert_eq!(refused(&refusal), (Code::ResourceExhausted, true), "more than is for all without a key");
+    assert_eq!(
+        refused(&refusal),
+        (Code::ResourceExhausted, true),
+        "exceeds the budget for unauthenticated calls"
+    );
 
     let mut watches = Vec::new();
     let refusal = loop {
@@ -312,7 +317,7 @@ async fn calls_without_a_key_take_neither_the_probes_nor_the_memory_of_others() 
         }
     };
     assert_eq!((refused(&refusal), watches.len()), ((Code::ResourceExhausted, true), 64));
-    client.call(CHECK_CALL, whole(message(0))).await.expect("probes are not among them");
+    client.call(CHECK_CALL, whole(message(0))).await.expect("health checks have separate permits");
 
     let (senders, mut checks): (Vec<_>, FuturesUnordered<_>) = (0..5)
         .map(|_| {
@@ -322,13 +327,17 @@ async fn calls_without_a_key_take_neither_the_probes_nor_the_memory_of_others() 
         })
         .unzip();
     let refusal = checks.next().await.unwrap().unwrap_err();
-    assert_eq!(refused(&refusal), (Code::ResourceExhausted, true), "a connection has places for four");
-    other.call(CHECK_CALL, whole(message(0))).await.expect("another has its own");
+    assert_eq!(
+        refused(&refusal),
+        (Code::ResourceExhausted, true),
+        "a connection has four health check permits"
+    );
+    other.call(CHECK_CALL, whole(message(0))).await.expect("another connection has its own permits");
     drop(senders);
 }
 
 #[tokio::test]
-async fn bytes_being_received_are_bounded_for_all_connections_together() {
+async fn incoming_bytes_are_limited_across_connections() {
     let listener = Listener::start(LIMITS).await;
     let (mut first, mut second) = (listener.connect().await, listener.connect().await);
     let (sender, body) = by_hand();
@@ -339,12 +348,20 @@ async fn bytes_being_received_are_bounded_for_all_connections_together() {
     until("they arrive", || listener.service.received.load(Ordering::SeqCst) == 50_000).await;
     let refusal = second.call(CALL, whole(message(60_000))).await.unwrap_err();
     assert_eq!(refused(&refusal), (Code::ResourceExhausted, true));
-    assert_eq!(second.call(CALL, whole(message(5_000))).await.unwrap(), "5005", "what fits is taken");
+    assert_eq!(
+        second.call(CALL, whole(message(5_000))).await.unwrap(),
+        "5005",
+        "a request that fits is accepted"
+    );
     sender.send(part(&begun[50_000..])).await.unwrap();
     drop(sender);
     assert_eq!(timeout(DEADLINE, slow).await.unwrap().unwrap().unwrap(), "90005");
     for client in [&mut first, &mut second] {
-        assert_eq!(client.call(CALL, whole(message(90_000))).await.unwrap(), "90005", "all of it is free");
+        assert_eq!(
+            client.call(CALL, whole(message(90_000))).await.unwrap(),
+            "90005",
+            "the whole budget is free again"
+        );
     }
 }
 
@@ -358,10 +375,10 @@ async fn a_stream_holds_memory_for_its_unread_message_only() {
     assert_eq!(client.call(STREAMING_CALL, BodyExt::boxed(body)).await.unwrap(), (20 * 40_005).to_string());
     let endless = whole(message(200_000));
     let refusal = client.call(STREAMING_CALL, endless).await.unwrap_err();
-    assert_eq!(refused(&refusal), (Code::ResourceExhausted, true), "a message larger than all of it");
+    assert_eq!(refused(&refusal), (Code::ResourceExhausted, true), "the message exceeds the whole budget");
 }
 
-/// A body without end that counts what the protocol has taken of it.
+/// An endless body that counts the bytes consumed from it.
 struct Endless(Arc<AtomicUsize>);
 
 impl hyper::body::Body for Endless {
@@ -378,7 +395,7 @@ impl hyper::body::Body for Endless {
 }
 
 #[tokio::test]
-async fn a_client_that_is_not_read_sends_no_more_than_its_windows() {
+async fn flow_control_limits_unread_bytes() {
     let listener = Listener::start(LIMITS).await;
     let taken: Vec<Arc<AtomicUsize>> = (0..2).map(|_| Arc::default()).collect();
     let client = listener.connect().await;
@@ -388,7 +405,7 @@ async fn a_client_that_is_not_read_sends_no_more_than_its_windows() {
     }
     let total = || taken.iter().map(|taken| taken.load(Ordering::SeqCst)).sum::<usize>();
     until("the window fills", || total() >= CONNECTION_BYTES_MIN - (16 << 10)).await;
-    // A call that is answered shows that the connection had its turn since.
+    // A completed call shows that the connection has been polled since then.
     let mut other = client.clone();
     for _ in 0..100 {
         other.call(CHECK_CALL, whole(Vec::new())).await.unwrap_err();
@@ -397,14 +414,14 @@ async fn a_client_that_is_not_read_sends_no_more_than_its_windows() {
 }
 
 #[tokio::test]
-async fn a_connection_without_calls_is_closed_and_one_with_a_call_is_not() {
+async fn idle_connection_is_closed_but_busy_one_is_not() {
     let listener =
         Listener::start(ListenerLimits { idle_timeout: Duration::from_millis(20), ..LIMITS }).await;
     let mut busy = listener.connect().await;
     let (sender, body) = by_hand();
     sender.send(part(&message(10))).await.unwrap();
     let open = listener.tasks.spawn(async move { busy.call(CALL, body).await });
-    until("the call has begun", || listener.service.begun.load(Ordering::SeqCst) == 1).await;
+    until("the call has started", || listener.service.begun.load(Ordering::SeqCst) == 1).await;
     is_closed(&mut listener.connect_silently().await).await;
     let mut idle = listener.connect_silently().await;
     idle.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
@@ -414,8 +431,8 @@ async fn a_connection_without_calls_is_closed_and_one_with_a_call_is_not() {
 }
 
 #[tokio::test]
-async fn calls_without_a_key_do_not_keep_a_connection() {
-    // Many calls long.
+async fn unauthenticated_calls_do_not_keep_connection_open() {
+    // The idle timeout is long enough for many calls.
     let listener =
         Listener::start(ListenerLimits { idle_timeout: Duration::from_millis(400), ..LIMITS }).await;
     let mut watching = listener.connect().await;
@@ -428,7 +445,7 @@ async fn calls_without_a_key_do_not_keep_a_connection() {
                 drop(response.into_body().collect().await);
             }
         };
-        timeout(DEADLINE, calling).await.unwrap_or_else(|_| panic!("{path} keeps the connection"));
+        timeout(DEADLINE, calling).await.unwrap_or_else(|_| panic!("{path} keeps the connection open"));
     }
 }
 
@@ -437,14 +454,17 @@ async fn a_connection_without_a_first_call_is_closed_early() {
     let (soon, late) = (Duration::from_millis(1), Duration::from_secs(3600));
     timeout(DEADLINE, wait_until_idle(&ConnectionActivity::default(), soon, late))
         .await
-        .expect("it is given up");
+        .expect("the connection times out");
     let activity = ConnectionActivity::default();
     activity.note_call();
-    assert!(timeout(20 * soon, wait_until_idle(&activity, soon, late)).await.is_err(), "it has made a call");
+    assert!(
+        timeout(20 * soon, wait_until_idle(&activity, soon, late)).await.is_err(),
+        "the connection has made a call"
+    );
 }
 
 #[test]
-fn only_an_error_of_the_socket_itself_ends_the_listener() {
+fn only_listening_socket_errors_are_fatal() {
     let is_fatal = |errno: Errno| is_fatal_accept_error(&io::Error::from_raw_os_error(errno.raw_os_error()));
     for errno in [Errno::BADF, Errno::INVAL, Errno::NOTSOCK, Errno::FAULT] {
         assert!(is_fatal(errno), "{errno:?}");
@@ -469,7 +489,7 @@ fn only_an_error_of_the_socket_itself_ends_the_listener() {
 }
 
 #[tokio::test]
-async fn a_stop_lets_running_calls_end() {
+async fn shutdown_lets_in_flight_calls_finish() {
     let listener = Listener::start(LIMITS).await;
     let mut client = listener.connect().await;
     let (sender, body) = by_hand();

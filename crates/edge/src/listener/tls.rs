@@ -1,4 +1,4 @@
-//! TLS of the public port: 1.2 and 1.3, for HTTP/2 and HTTP/1.1.
+//! TLS 1.2 and 1.3 for the public port, with ALPN for HTTP/2 and HTTP/1.1.
 
 use std::sync::Arc;
 

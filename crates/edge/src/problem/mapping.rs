@@ -1,5 +1,4 @@
-//! Every error of `control` and `ingest` as a problem. Each match is exhaustive: a new variant does not compile until it
-//! has a row.
+//! Converts `control` and `ingest` errors to problems. The matches are exhaustive, so a new variant must be mapped.
 
 use std::{ops::Range, time::Duration};
 
@@ -11,14 +10,14 @@ use fanfare_model::{Offset, PartitionId};
 
 use super::{Condition, Detail, FieldProblem, Problem};
 
-/// Reads end when their clients do, which cannot be foreseen.
+/// Clients decide when reads end, so this delay is only a guess.
 const READS_RETRY: Duration = Duration::from_secs(5);
 
 impl From<&Refusal> for Problem {
-    fn from(refusal: &Refusal) -> Self {
-        let problem = |condition| Self::new(condition, refusal.to_string());
-        let at = |condition, field: &str| Self::request(condition, field, refusal.to_string());
-        match refusal {
+    fn from(rejection: &Refusal) -> Self {
+        let problem = |condition| Self::new(condition, rejection.to_string());
+        let at = |condition, field: &str| Self::request(condition, field, rejection.to_string());
+        match rejection {
             Refusal::Invalid { field, .. } => at(Condition::EventInvalid, field),
             Refusal::TooLarge { .. } => at(Condition::EventTooLarge, "event"),
             Refusal::TypeUnknown { .. } => {
@@ -59,9 +58,9 @@ impl From<&Refusal> for Problem {
 }
 
 impl From<ReadRefusal> for Problem {
-    fn from(refusal: ReadRefusal) -> Self {
-        let message = refusal.to_string();
-        match refusal {
+    fn from(rejection: ReadRefusal) -> Self {
+        let message = rejection.to_string();
+        match rejection {
             ReadRefusal::PartitionUnknown { .. } => {
                 Self::request(Condition::PartitionUnknown, "partition", message)
             }
@@ -75,25 +74,27 @@ impl From<ReadRefusal> for Problem {
     }
 }
 
-/// A read that the log cannot answer. The operator learns the file, the caller the partition.
+/// Converts a log read error. File details are logged for the operator, and the caller sees only the partition.
 fn of_read_error(error: &ReadError) -> Problem {
     match error {
         ReadError::OutOfRange { offset, log_start } => {
-            let message =
-                format!("offset {offset} is no longer kept: the log starts at {log_start}; read from there");
+            let message = format!(
+                "offset {offset} is no longer retained: read from offset {log_start}, where the log now starts"
+            );
             Problem::new(Condition::OffsetTruncated, message).with_metadata("log_start", log_start)
         }
         ReadError::Ahead { high_watermark, .. } => Problem::new(Condition::OffsetAhead, error.to_string())
             .with_metadata("high_watermark", high_watermark),
         ReadError::DataLoss { partition, detail, offsets } => {
-            tracing::error!(%partition, detail, "failed to read committed events; the read ends");
+            tracing::error!(%partition, detail, "failed to read committed events; ending the read");
             let range = if offsets.is_empty() {
                 String::new()
             } else {
                 format!(" at offsets {}..{}", offsets.start, offsets.end)
             };
-            let message =
-                format!("committed events of partition {partition}{range} cannot be read: tell the operator");
+            let message = format!(
+                "committed events in partition {partition}{range} cannot be read: contact the operator"
+            );
             Problem::new(Condition::PartitionDamaged, message).with_damage(*partition, offsets)
         }
     }
@@ -106,7 +107,7 @@ impl From<ControlError> for Problem {
             ControlError::AccountGone => Self::key_missing(),
             ControlError::SystemType => Self::new(Condition::PermissionDenied, error.to_string()),
             ControlError::RoleExceeded { wanted, .. } => {
-                let message = format!("{error}: use a key of role {}", wanted.name());
+                let message = format!("{error}: use a key with the {} role", wanted.name());
                 Self::new(Condition::PermissionDenied, message)
             }
             ControlError::Catalog(error) => error.into(),
@@ -116,7 +117,8 @@ impl From<ControlError> for Problem {
             ControlError::Document(problem) => of_document(&problem),
             ControlError::Incompatible { .. } => {
                 let message = format!(
-                    "{error}: change the document, make another schema, or change what this one promises (compatibility)"
+                    "{error}: change the document, create a separate schema, or change this schema's \
+                         compatibility setting"
                 );
                 Self::request(Condition::SchemaIncompatible, "document", message)
             }
@@ -126,19 +128,22 @@ impl From<ControlError> for Problem {
                     .with_fields(vec![FieldProblem::new(field, problem)])
             }
             ControlError::SinkTest { .. } => {
-                let message = format!("{error}: mend the receiver, or update the sink");
+                let message = format!("{error}: fix the endpoint, or update the sink");
                 Self::new(Condition::SinkTestFailed, message)
             }
             ControlError::DeadLetterUnknown { id } => {
-                let message = format!("no dead letter {id:?} is kept: list them to see which are");
+                let message = format!(
+                    "dead letter {id:?} was not found: list the dead letters to see which are still retained"
+                );
                 Self::new(Condition::Unknown { kind: "dead letter" }, message)
             }
             ControlError::RedriveUnknown { id } => {
-                let message = format!("no redrive {id} is kept: list them to see which are");
+                let message =
+                    format!("redrive {id} was not found: list the redrives to see which are still retained");
                 Self::new(Condition::Unknown { kind: "redrive" }, message)
             }
             ControlError::RedriveRefused { subscription } => {
-                let message = format!("{error}: wait for it, or cancel it");
+                let message = format!("{error}: wait for it to finish, or cancel it");
                 let subject = subscription.to_string();
                 Self::new(Condition::InUse { kind: "dead letters" }, message.clone())
                     .with_detail(Detail::Precondition { subject, description: message })
@@ -156,7 +161,7 @@ impl From<FieldViolation> for Problem {
     }
 }
 
-/// A change that the catalog did not make, or an object that it does not have.
+/// Converts a failed catalog change or lookup.
 impl From<ChangeError> for Problem {
     fn from(error: ChangeError) -> Self {
         let message = error.to_string();
@@ -193,20 +198,23 @@ impl From<ChangeError> for Problem {
             }
             ChangeError::Limit { kind, .. } => {
                 let kind = kind.plural();
-                let advice = format!("{message}: delete what is not needed, or ask the operator for more");
+                let advice = format!(
+                    "{message}: delete some that you no longer need, or ask the operator to raise the limit"
+                );
                 Problem::new(Condition::Limit { kind }, advice)
                     .with_detail(Detail::Quota { subject: kind, description: message })
             }
             ChangeError::Unavailable => Problem::new(Condition::NoLeader, format!("{message}: retry")),
             ChangeError::Unknown => {
-                let message = "the change may or may not have been made: read before you retry";
+                let message =
+                    "the change may or may not have been applied: check the resource before you retry";
                 Problem::new(Condition::ChangeOutcomeUnknown, message)
             }
         }
     }
 }
 
-/// A document that is not a usable schema.
+/// Converts the error for an unusable schema document.
 fn of_document(problem: &SchemaProblem) -> Problem {
     let (condition, field) = match problem {
         SchemaProblem::TooLarge { .. } => (Condition::SchemaTooLarge, "document".to_owned()),
@@ -223,23 +231,23 @@ fn of_document(problem: &SchemaProblem) -> Problem {
     Problem::request(condition, &field, problem.to_string())
 }
 
-/// Committed data that a request needs and that cannot be read. The operator learns the file, the caller the partition.
+/// Reports unreadable committed data. File details are logged for the operator, and the caller sees only the partition.
 fn of_damage(damage: &ReadError, consequence: Unreadable) -> Problem {
-    tracing::error!(error = %damage, ?consequence, "failed to read committed data; the request is refused");
+    tracing::error!(error = %damage, ?consequence, "failed to read committed data; rejecting the request");
     match damage {
         ReadError::DataLoss { partition, offsets, .. } => {
-            let message = format!("partition {partition} is damaged, so {consequence}: tell the operator");
+            let message = format!("partition {partition} is damaged, so {consequence}: contact the operator");
             Problem::new(Condition::PartitionDamaged, message).with_damage(*partition, offsets)
         }
         ReadError::OutOfRange { .. } | ReadError::Ahead { .. } => {
-            let message = format!("a partition is damaged, so {consequence}: tell the operator");
+            let message = format!("a partition is damaged, so {consequence}: contact the operator");
             Problem::new(Condition::PartitionDamaged, message)
         }
     }
 }
 
 impl Problem {
-    /// Public part of a damage: the place in the partition, and nothing of the node.
+    /// Adds the damaged partition and offset range, without revealing node internals.
     fn with_damage(self, partition: PartitionId, offsets: &Range<Offset>) -> Self {
         let problem = self.with_metadata("partition", partition);
         if offsets.is_empty() {
@@ -249,7 +257,7 @@ impl Problem {
     }
 }
 
-/// The data, or a part of it by JSON pointer.
+/// Returns the field name for a violation: `data`, followed by a JSON pointer if there is one.
 fn data_field(violation: &Violation) -> String {
     match violation.pointer.as_str() {
         "" => "data".to_owned(),

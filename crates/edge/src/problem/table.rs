@@ -1,85 +1,126 @@
-//! The table of conditions: what each is in gRPC, in HTTP and in Twilio's API, and whether a retry helps.
+//! The table of error conditions, with each one's gRPC code, HTTP status, Twilio code and retry advice.
 
 use std::{borrow::Cow, time::Duration};
 
 use tonic::Code;
 
-/// A condition other than success. Callers tell conditions apart by their reason.
+/// An error condition. Clients identify it by its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
+    /// The request has no API key. Send one in the header `Authorization: Bearer KEY`.
     KeyMissing,
+    /// The API key is unknown, revoked or expired. Check the key and the server address, or use another key.
     KeyInvalid,
+    /// The key's role does not allow this operation. Use a key with the required role.
     PermissionDenied,
 
+    /// There is no endpoint at this path. Check the path against `/api/v1/openapi.json`.
     RouteUnknown,
+    /// The path does not support this HTTP method. Use a method from the `Allow` response header.
     MethodNotAllowed,
+    /// The `Content-Type` or `Content-Encoding` is not supported. Use one that the message lists.
     MediaTypeUnsupported,
+    /// The request body did not arrive in time. Send the request again.
     RequestTimeout,
+    /// A field, parameter or header is missing or invalid. Correct the one that the error names.
     RequestInvalid,
+    /// The request body is incomplete or cannot be decoded. Check its encoding and send it again.
     RequestMalformed,
+    /// The request has too many bytes or events. Split it into smaller requests.
     RequestTooLarge,
+    /// The page token is not valid for this list and filter. Use the previous response's token, or omit it.
     PageTokenInvalid,
+    /// The client stopped reading a publish stream. Open a new stream and resend the unacknowledged events.
     AnswersNotTaken,
 
+    /// The event is not a valid CloudEvent. Correct the attribute that the error names.
     EventInvalid,
+    /// The event exceeds the size limit. Store large data elsewhere and publish a reference to it.
     EventTooLarge,
+    /// The event type is discontinued and no longer accepts events. Use another type.
     EventTypeDiscontinued,
+    /// The `dataschema` attribute does not identify a version of the event type's schema. Correct it or omit it.
     DataschemaUnknown,
+    /// The event's data does not match its schema. Correct the fields that the error lists.
     SchemaViolation,
+    /// The event type's schema version cannot be used for validation. Register a new version.
     SchemaUnusable,
+    /// A different event with the same `source` and `id` already exists. Give each event a unique ID.
     EventConflict,
-    /// An earlier event of the stream is to be resent first.
+    /// An earlier event for this partition was rejected on this stream. Resend from that event with `resume` set.
     AbortedBehind,
+    /// The event may or may not have been stored. Resend it with the same `source` and `id` so it is deduplicated.
     PublishOutcomeUnknown,
 
+    /// The partition does not exist. Check the partition number or name.
     PartitionUnknown,
+    /// The offset is beyond the end of the partition. Use an offset no greater than `high_watermark`.
     OffsetAhead,
+    /// The events at this offset are no longer retained. Read from `log_start` or later.
     OffsetTruncated,
 
+    /// The node or your account has reached a concurrency or rate limit. Retry after the given delay.
     Overloaded,
+    /// Your account exceeded its publish rate limit. Retry after the given delay, or ask for a higher limit.
     PublishRateLimit,
+    /// The node's disk is too full to accept events. Retry later, and ask the operator to free some space.
     DiskFull,
+    /// Your account has used its storage quota. Retry after older events expire, or ask for a higher limit.
     RetainedBytesLimit,
+    /// The node is shutting down. Retry on a new connection, preferably to another node.
     Draining,
+    /// The partition or catalog is unavailable on this node, usually during a failover. Retry after the given delay.
     NoLeader,
+    /// The partition has stopped on this node and is not accepting events. Contact the operator.
     PartitionStopped,
+    /// Stored data that the request needs is damaged and cannot be read. Contact the operator.
     PartitionDamaged,
+    /// The node encountered an unexpected error. Ask the operator to check its log.
     Internal,
 
-    /// `kind` is a noun of the API.
-    Unknown {
-        kind: &'static str,
-    },
-    Exists {
-        kind: &'static str,
-    },
-    InUse {
-        kind: &'static str,
-    },
-    /// `kind` is in plural.
+    /// The resource does not exist or belongs to another account. Check its ID or name.
+    Unknown { kind: &'static str },
+    /// A resource with this name already exists. Update it, or choose another name.
+    Exists { kind: &'static str },
+    /// The resource is in use. Change, stop or delete whatever the error says is using it, then retry.
+    InUse { kind: &'static str },
+    /// Your account has reached its limit for this kind of resource. Delete some, or ask for a higher limit.
     Limit {
+        /// The resource kind in the plural, such as `sinks`.
         kind: &'static str,
     },
+    /// The change would leave no valid operator key. Create another operator key first.
     LastOperatorKey,
+    /// The change would leave every node drained. Undrain another node first.
     LastUndrainedNode,
-    /// The node cannot lead a partition now.
+    /// The node cannot lead the partition right now. Undrain it, wait for it to catch up, or choose another node.
     NodeNotReady,
+    /// The resource has changed since you read it. Read it again and retry with the new ETag.
     EtagMismatch,
+    /// The request ID or `Idempotency-Key` was already used for a different request. Use a new one.
     RequestIdReused,
+    /// The change may or may not have been applied. Check the resource before you retry.
     ChangeOutcomeUnknown,
+    /// The sink's configuration is invalid. Correct the field that the error names.
     SinkInvalid,
+    /// The sink's endpoint did not accept the test event. Fix the endpoint, or update the sink.
     SinkTestFailed,
+    /// The document is not a valid JSON Schema. Correct the part that the error names.
     SchemaInvalid,
+    /// The schema document exceeds the size limit. Make it smaller.
     SchemaTooLarge,
+    /// The schema would be too expensive to compile or to validate events against. Simplify it.
     SchemaTooCostly,
+    /// The schema refers to an external document. Copy the referenced definitions into the schema.
     SchemaRemoteReference,
+    /// The new version violates the schema's compatibility setting. Change the document or the setting.
     SchemaIncompatible,
 }
 
-/// Advice on repeating the same request.
+/// Whether and when to retry the same request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// A repeat helps nothing, or may do harm.
+    /// A retry would not help, or could do harm.
     Never,
     After(Duration),
 }
@@ -87,23 +128,23 @@ pub enum Retry {
 /// One row of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// Stable name of the condition, such as EVENT_TYPE_UNKNOWN.
+    /// The stable name of the condition, such as `EVENT_TYPE_UNKNOWN`.
     pub reason: Cow<'static, str>,
     pub code: Code,
     pub http_status: u16,
-    /// Code of Twilio's API, where that has the condition.
+    /// The equivalent Twilio error code, if there is one.
     pub twilio_code: Option<u32>,
     pub retry: Retry,
 }
 
 const SOON: Retry = Retry::After(Duration::from_millis(100));
-/// A full disk or log is not emptied within a moment.
+/// A full disk or log takes a while to free up.
 const FULL: Retry = Retry::After(Duration::from_secs(5));
 
 const NEVER: Retry = Retry::Never;
 
 impl Condition {
-    /// The condition's row.
+    /// Returns the condition's row in the table.
     #[must_use]
     pub fn row(&self) -> Row {
         use Code::{
@@ -152,7 +193,7 @@ impl Condition {
             Self::Unknown { kind } => of_kind(kind, "UNKNOWN", NotFound, 404),
             Self::Exists { kind } => of_kind(kind, "EXISTS", AlreadyExists, 409),
             Self::InUse { kind } => of_kind(kind, "IN_USE", FailedPrecondition, 409),
-            // A limit is not a rate: the same request is refused until something is deleted.
+            // Unlike a rate limit, this fails until something is deleted, so a retry does not help.
             Self::Limit { kind } => of_kind(kind, "LIMIT", ResourceExhausted, 409),
             Self::LastOperatorKey => fixed("LAST_OPERATOR_KEY", FailedPrecondition, 409, NEVER),
             Self::LastUndrainedNode => fixed("LAST_UNDRAINED_NODE", FailedPrecondition, 409, NEVER),
@@ -171,7 +212,7 @@ impl Condition {
         Row { twilio_code: self.twilio_code(), ..row }
     }
 
-    /// Source of the codes: Twilio's error dictionary of Event Streams (910xx, 911xx, 91201) and of its REST API
+    /// The codes come from Twilio's error dictionary for Event Streams (910xx, 911xx, 91201) and for its REST API
     /// (200xx, 204xx).
     fn twilio_code(&self) -> Option<u32> {
         match self {
@@ -197,7 +238,7 @@ impl Condition {
             | Self::SchemaTooLarge
             | Self::SchemaTooCostly
             | Self::SchemaRemoteReference => Some(91201),
-            // Twilio has neither publishing nor reading, nor replicas.
+            // Twilio's API has no publishing, reading or replication.
             _ => None,
         }
     }
@@ -207,7 +248,7 @@ fn fixed(reason: &'static str, code: Code, http_status: u16, retry: Retry) -> Ro
     Row { reason: Cow::Borrowed(reason), code, http_status, twilio_code: None, retry }
 }
 
-/// A condition of any kind of object, such as EVENT_TYPE_UNKNOWN.
+/// Returns the row for a condition whose reason includes the resource kind, such as `EVENT_TYPE_UNKNOWN`.
 fn of_kind(kind: &str, suffix: &str, code: Code, http_status: u16) -> Row {
     let reason = format!("{}_{suffix}", kind.to_uppercase().replace(' ', "_"));
     Row { reason: Cow::Owned(reason), code, http_status, twilio_code: None, retry: NEVER }
@@ -270,9 +311,9 @@ mod tests {
         Condition::SchemaIncompatible,
     ];
 
-    /// HTTP says whose fault a problem is and whether to repeat the request, and gRPC says the same.
+    /// The HTTP status and the gRPC code must agree on who is at fault and whether to retry.
     #[test]
-    fn http_and_grpc_tell_the_same() {
+    fn http_status_and_grpc_code_agree() {
         for condition in ALL {
             let Row { code, http_status, retry, .. } = condition.row();
             let is_callers_fault = match code {
@@ -291,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn reasons_name_kinds_in_upper_case() {
+    fn reasons_include_kind_in_upper_case() {
         let reasons: Vec<_> = [
             Condition::Unknown { kind: "event type" },
             Condition::InUse { kind: "sink" },
@@ -304,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn sinks_and_subscriptions_have_the_codes_of_twilio() {
+    fn sink_and_subscription_errors_have_twilio_codes() {
         let table = [
             (Condition::KeyInvalid, 401, 20003),
             (Condition::RequestInvalid, 400, 20001),

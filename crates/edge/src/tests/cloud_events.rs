@@ -1,4 +1,4 @@
-//! CloudEvents over HTTP, as any HTTP client sends them.
+//! Tests CloudEvents over HTTP.
 
 use fanfare_proto::v1::GetEventRequest;
 use http::{StatusCode, header};
@@ -32,7 +32,7 @@ async fn post(
     (status, serde_json::from_slice(&body).unwrap())
 }
 
-/// The event as a gRPC reader gets it.
+/// Reads the stored event over gRPC.
 async fn stored(caller: &Caller, id: &str) -> CloudEvent {
     let request = GetEventRequest { id: id.to_owned(), source: "/shop".to_owned() };
     let found = timeout(DEADLINE, caller.reader.clone().get_event(request)).await.unwrap().unwrap();
@@ -47,7 +47,7 @@ fn text(event: &CloudEvent, name: &str) -> String {
 }
 
 #[tokio::test]
-async fn an_event_in_each_mode_is_stored_as_it_was_sent() {
+async fn events_are_stored_unchanged_in_every_mode() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let structured = r#"{"specversion":"1.0","id":"s","source":"/shop","type":"paid","time":"2026-01-31T12:00:00.5Z",
@@ -84,7 +84,7 @@ async fn an_event_in_each_mode_is_stored_as_it_was_sent() {
 }
 
 #[tokio::test]
-async fn a_batch_tells_every_outcome_and_may_be_sent_again() {
+async fn batch_reports_every_outcome_and_can_be_resent() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let event = |id: &str, event_type: &str| json!({ "specversion": "1.0", "id": id, "source": "/shop", "type": event_type, "data_base64": "AAE=" });
@@ -104,7 +104,7 @@ async fn a_batch_tells_every_outcome_and_may_be_sent_again() {
 }
 
 #[tokio::test]
-async fn a_wrong_request_is_told_its_field_and_stores_nothing() {
+async fn invalid_request_names_field_and_stores_nothing() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let with = |name: &str, value: Value| {
@@ -154,7 +154,7 @@ async fn a_wrong_request_is_told_its_field_and_stores_nothing() {
 }
 
 #[tokio::test]
-async fn server_sent_events_go_on_behind_the_last_id_and_end_with_their_key() {
+async fn server_sent_events_resume_after_last_id_and_end_on_revocation() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     for id in ["1", "2"] {

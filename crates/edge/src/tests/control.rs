@@ -1,4 +1,4 @@
-//! The control services as a client sees them.
+//! Tests the control services through their gRPC clients.
 
 mod accounts;
 mod activity;
@@ -30,7 +30,7 @@ use tonic::Response;
 
 use super::*;
 
-/// A node with one partition, whose time moves by a second with each reading.
+/// A node with one partition, whose clock advances by a second each time it is read.
 struct Node {
     catalog: Catalog,
     events: Partition,
@@ -39,7 +39,7 @@ struct Node {
     node: super::Node,
 }
 
-/// One account and how it calls.
+/// An account and its clients.
 struct Caller {
     tenant: Tenant,
     key: String,
@@ -111,7 +111,7 @@ impl Node {
         let mut batch = RecordBatchBuilder::new(caller.tenant.account(), shard.epoch);
         batch.push(&bytes, parsed.id_hash(), parsed.key_hash());
         let receipt = self.node.events[usize::from(shard.partitions[0])].append(batch.finish()).unwrap();
-        timeout(DEADLINE, receipt.committed()).await.expect("it is committed in time").unwrap();
+        timeout(DEADLINE, receipt.committed()).await.expect("the event commits in time").unwrap();
     }
 }
 
@@ -135,7 +135,7 @@ impl Caller {
     }
 }
 
-/// A disk on which these partitions hold something that cannot be read.
+/// Returns a file system on which these partitions contain corrupt data.
 async fn damaged(partitions: &[PartitionId]) -> MemoryFileSystem {
     let fs = MemoryFileSystem::default();
     let (store, tasks) = (open_store(fs.clone()), TaskTracker::new());
@@ -146,7 +146,7 @@ async fn damaged(partitions: &[PartitionId]) -> MemoryFileSystem {
         let mut batch = RecordBatchBuilder::new(AccountId::from_bytes([1; 16]), 1);
         batch.push(&[7; 20_000], EventIdHash(1), KeyHash(1));
         let receipt = partition.append(batch.finish()).unwrap();
-        timeout(DEADLINE, receipt.committed()).await.expect("it is committed in time").unwrap();
+        timeout(DEADLINE, receipt.committed()).await.expect("the event commits in time").unwrap();
         partition.shutdown().await;
     }
     store.close();
@@ -170,21 +170,21 @@ fn choice(sink: &v1::Sink, event_type: &str) -> v1::Subscription {
     v1::Subscription { sink_id: sink.id.clone(), selectors, ..v1::Subscription::default() }
 }
 
-/// The answer to a call, in time.
+/// Awaits a call's response, with a deadline.
 async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
-    timeout(DEADLINE, call).await.expect("it answers in time").map(Response::into_inner)
+    timeout(DEADLINE, call).await.expect("the response arrives in time").map(Response::into_inner)
 }
 
-/// Code and reason.
+/// Returns the code and the reason.
 fn told(status: &Status) -> (Code, String) {
-    let info = status.get_details_error_info().expect("every refusal has an ErrorInfo");
+    let info = status.get_details_error_info().expect("every error has an ErrorInfo");
     assert_eq!(info.domain, "fanfare.dev");
     (status.code(), info.reason)
 }
 
-/// The one field at fault.
+/// Returns the only invalid field.
 fn field(status: &Status) -> String {
-    let details = status.get_details_bad_request().expect("it names a field").field_violations;
+    let details = status.get_details_bad_request().expect("the error names a field").field_violations;
     assert_eq!(details.len(), 1, "{details:?}");
     details[0].field.clone()
 }

@@ -14,26 +14,28 @@ const ORDER_SCHEMA: &str = r#"{"type": "object", "required": ["id"], "properties
 
 pub(super) async fn publish(caller: &Caller, event: CloudEvent) -> Result<PublishResponse, Status> {
     let request = PublishRequest { event: Some(event) };
-    let response =
-        timeout(DEADLINE, caller.publisher.clone().publish(request)).await.expect("it answers in time");
+    let response = timeout(DEADLINE, caller.publisher.clone().publish(request))
+        .await
+        .expect("the response arrives in time");
     response.map(tonic::Response::into_inner)
 }
 
 async fn publish_batch(caller: &Caller, events: Vec<CloudEvent>) -> Result<Vec<PublishResult>, Status> {
     let request = PublishBatchRequest { events };
-    let response =
-        timeout(DEADLINE, caller.publisher.clone().publish_batch(request)).await.expect("it answers in time");
+    let response = timeout(DEADLINE, caller.publisher.clone().publish_batch(request))
+        .await
+        .expect("the response arrives in time");
     response.map(|response| response.into_inner().results)
 }
 
-/// The stable reason of a refused event.
+/// Returns the reason why an event was rejected.
 pub(super) fn reason(result: &PublishResult) -> String {
     let Some(Outcome::Error(error)) = &result.outcome else { panic!("{result:?}") };
     error.get_details_error_info().expect("every error has a reason").reason
 }
 
 #[tokio::test]
-async fn a_new_event_has_the_next_offset_and_a_repeat_the_first_one() {
+async fn new_event_gets_next_offset_and_duplicate_gets_original() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let at = |offset| Some(Position { partition: caller.partition.into(), offset });
@@ -49,7 +51,7 @@ async fn a_new_event_has_the_next_offset_and_a_repeat_the_first_one() {
 }
 
 #[tokio::test]
-async fn bad_events_are_refused_by_code_reason_and_field() {
+async fn invalid_events_are_rejected_with_code_reason_and_field() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let long = |bytes: usize| "x".repeat(bytes);
@@ -100,12 +102,12 @@ async fn bad_events_are_refused_by_code_reason_and_field() {
         assert_eq!(fields(&status), [field], "{status}");
         let results = publish_batch(&caller, vec![bad]).await.unwrap();
         let embedded = pb::Status::decode(status.details()).unwrap();
-        assert_eq!(results[0].outcome, Some(Outcome::Error(embedded)), "a batch tells the same");
+        assert_eq!(results[0].outcome, Some(Outcome::Error(embedded)), "a batch returns the same error");
     }
     assert_eq!(
         publish(&caller, event("good")).await.unwrap().position.unwrap().offset,
         0,
-        "nothing refused was appended"
+        "no rejected event was appended"
     );
     let none = caller.publisher.clone().publish(PublishRequest { event: None }).await.unwrap_err();
     assert_eq!((told(&none).1.as_str(), fields(&none)), ("EVENT_INVALID", vec!["event".to_owned()]));
@@ -131,7 +133,7 @@ async fn valid_attributes_of_every_kind_are_accepted() {
 }
 
 #[tokio::test]
-async fn a_batch_answers_each_event_in_order() {
+async fn batch_returns_results_in_order() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     publish(&caller, event("known")).await.unwrap();
@@ -230,7 +232,7 @@ async fn violations_at_long_pointers_fit_into_the_status() {
 }
 
 #[tokio::test]
-async fn calls_without_a_live_key_are_unauthenticated() {
+async fn calls_without_valid_key_are_unauthenticated() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let request = || PublishRequest { event: Some(event("e")) };
@@ -254,11 +256,11 @@ async fn the_same_id_in_another_account_is_another_event() {
     assert!(!publish(&bell, json(event("e"), "{}")).await.unwrap().duplicate);
     node.event_type(&acme, "own", None, EventTypeStatus::Available).await;
     let status = publish(&bell, CloudEvent { r#type: "own".to_owned(), ..event("f") }).await.unwrap_err();
-    assert_eq!(told(&status).1, "EVENT_TYPE_UNKNOWN", "types are the account's own");
+    assert_eq!(told(&status).1, "EVENT_TYPE_UNKNOWN", "event types are scoped to their account");
 }
 
 #[tokio::test]
-async fn a_partition_without_a_leader_asks_to_retry() {
+async fn leaderless_partition_returns_retryable_error() {
     let node = Node::new().await;
     let homeless = homeless(&node).await;
     let status = publish(&homeless, event("e")).await.unwrap_err();
@@ -271,7 +273,7 @@ async fn a_partition_without_a_leader_asks_to_retry() {
     }
 }
 
-/// An account whose partition this node does not have.
+/// Returns an account whose partition is not on this node.
 pub(super) async fn homeless(node: &Node) -> Caller {
     for name in ["first", "second", "third"] {
         let caller = node.caller(name).await;
@@ -279,11 +281,11 @@ pub(super) async fn homeless(node: &Node) -> Caller {
             return caller;
         }
     }
-    panic!("shards are given round robin");
+    panic!("shards are assigned round-robin");
 }
 
 #[tokio::test]
-async fn too_large_requests_name_the_limit() {
+async fn oversized_request_errors_state_the_limit() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let large = (0..100).map(|nth| json(event(&nth.to_string()), &"x".repeat(9000))).collect();
@@ -308,11 +310,11 @@ async fn publishes_beyond_the_inflight_bytes_are_overloaded() {
         async move { node.ingest.publish(caller.tenant, [&bytes[..]].into_iter()).await }
     });
     let outcomes =
-        timeout(DEADLINE, futures_util::future::join_all(publishes)).await.expect("all are answered");
+        timeout(DEADLINE, futures_util::future::join_all(publishes)).await.expect("all publishes complete");
     let outcomes: Vec<_> =
         outcomes.iter().map(|outcome| outcome[0].as_ref().map(|committed| committed.offset.0)).collect();
     assert!(matches!(outcomes[..2], [Ok(0), Ok(1)]), "{outcomes:?}");
     assert!(outcomes[2..].iter().all(|outcome| matches!(outcome, Err(Refusal::Overloaded))), "{outcomes:?}");
     let again = node.ingest.publish(caller.tenant, [&one[..]].into_iter()).await;
-    assert_eq!(again[0].as_ref().unwrap().offset.0, 2, "there is room again");
+    assert_eq!(again[0].as_ref().unwrap().offset.0, 2, "capacity is available again");
 }

@@ -14,15 +14,16 @@ async fn publish(caller: &Caller, events: Vec<CloudEvent>) {
 }
 
 async fn open(caller: &Caller, request: ReadEventsRequest) -> Result<Streaming<ReadEventsResponse>, Status> {
-    let opened =
-        timeout(DEADLINE, caller.reader.clone().read_events(request)).await.expect("it answers in time");
+    let opened = timeout(DEADLINE, caller.reader.clone().read_events(request))
+        .await
+        .expect("the response arrives in time");
     opened.map(tonic::Response::into_inner)
 }
 
-/// Everything up to the end of the read.
+/// Reads until the stream ends and returns all events.
 async fn read(caller: &Caller, request: ReadEventsRequest) -> Vec<StoredEvent> {
     let pages = open(caller, request).await.unwrap().map(|page| page.unwrap().events);
-    timeout(DEADLINE, pages.collect::<Vec<_>>()).await.expect("it ends in time").concat()
+    timeout(DEADLINE, pages.collect::<Vec<_>>()).await.expect("the read ends in time").concat()
 }
 
 fn ids(events: &[StoredEvent]) -> Vec<&str> {
@@ -30,10 +31,14 @@ fn ids(events: &[StoredEvent]) -> Vec<&str> {
 }
 
 async fn page(pages: &mut Streaming<ReadEventsResponse>) -> ReadEventsResponse {
-    timeout(DEADLINE, pages.next()).await.expect("it comes in time").expect("it goes on").unwrap()
+    timeout(DEADLINE, pages.next())
+        .await
+        .expect("the page arrives in time")
+        .expect("the stream is still open")
+        .unwrap()
 }
 
-/// Ids of the next page that has events.
+/// Returns the event IDs from the next non-empty page.
 async fn next(pages: &mut Streaming<ReadEventsResponse>) -> Vec<String> {
     loop {
         let page = page(pages).await;
@@ -99,11 +104,11 @@ async fn a_follower_sees_every_event_committed_after_its_start() {
     }
     assert_eq!(next(&mut two).await, ["x"]);
     assert_eq!(next(&mut two).await, ["y"]);
-    assert!(timeout(DEADLINE, two.next()).await.unwrap().is_none(), "it ends at its limit");
+    assert!(timeout(DEADLINE, two.next()).await.unwrap().is_none(), "the read ends at its limit");
 }
 
 #[tokio::test]
-async fn a_read_goes_on_from_the_positions_of_any_page() {
+async fn read_resumes_from_positions_of_any_page() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     node.event_type(&caller, "sent", None, EventTypeStatus::Available).await;
@@ -112,13 +117,21 @@ async fn a_read_goes_on_from_the_positions_of_any_page() {
     let of_sent = |start| ReadEventsRequest { types: vec!["sent".to_owned()], ..from(start) };
     let mut pages = open(&caller, of_sent(Start::Earliest(()))).await.unwrap();
     let mut positions = Vec::new();
-    while let Some(page) = timeout(DEADLINE, pages.next()).await.expect("it ends in time") {
+    while let Some(page) = timeout(DEADLINE, pages.next()).await.expect("the read ends in time") {
         let page = page.unwrap();
         positions.push((page.events.len(), page.next_positions));
     }
     let at_offset = |offset| vec![Position { partition: caller.partition.into(), offset }];
-    assert_eq!(positions.first(), Some(&(0, at_offset(0))), "the start is told before any event");
-    assert_eq!(positions.last(), Some(&(0, at_offset(3))), "and the end, though no event there matches");
+    assert_eq!(
+        positions.first(),
+        Some(&(0, at_offset(0))),
+        "the start position is reported before any event"
+    );
+    assert_eq!(
+        positions.last(),
+        Some(&(0, at_offset(3))),
+        "the end position is reported even if no event matches"
+    );
     publish(&caller, vec![sent("d")]).await;
     for (events, next_positions) in positions {
         let start = Start::Positions(Positions { positions: next_positions.clone() });
@@ -143,7 +156,7 @@ async fn an_open_read_ends_with_the_node_or_its_client() {
         }
     })
     .await
-    .expect("a read whose client is gone ends");
+    .expect("the read ends when its client disconnects");
     page(&mut open).await;
     node.stop.cancel();
     let end = timeout(DEADLINE, open.next()).await.unwrap().unwrap().unwrap_err();
@@ -165,7 +178,7 @@ async fn a_read_of_types_skips_other_types() {
     assert_eq!(ids(&read(&caller, of(&["sent", "paid"])).await), ["a", "b", "c", "d"]);
     assert_eq!(ids(&read(&caller, of(&["none"])).await), Vec::<&str>::new());
     let one = ReadEventsRequest { limit: 1, ..of(&["sent"]) };
-    assert_eq!(ids(&read(&caller, one).await), ["b"], "what is filtered does not count");
+    assert_eq!(ids(&read(&caller, one).await), ["b"], "filtered events do not count toward the limit");
 }
 
 #[tokio::test]
@@ -215,7 +228,7 @@ async fn an_event_is_read_by_source_and_id() {
 }
 
 #[tokio::test]
-async fn invalid_positions_are_refused() {
+async fn invalid_positions_are_rejected() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     publish(&caller, vec![event("a")]).await;
@@ -243,7 +256,7 @@ async fn invalid_positions_are_refused() {
 }
 
 #[tokio::test]
-async fn a_read_of_a_partition_that_is_elsewhere_asks_to_retry() {
+async fn read_of_remote_partition_returns_retryable_error() {
     let node = Node::new().await;
     let homeless = super::publish::homeless(&node).await;
     let status = open(&homeless, from(Start::Earliest(()))).await.map(drop).unwrap_err();
@@ -265,7 +278,7 @@ async fn open_reads_are_limited_per_account_and_per_node() {
     let refusal = open(&caller, follow.clone()).await.map(drop).unwrap_err();
     assert_eq!(told(&refusal), (Code::ResourceExhausted, "OVERLOADED".to_owned(), true));
     assert!(refusal.message().contains("the limit is 3 per account"), "{refusal}");
-    let _others = open(&other, follow.clone()).await.expect("what one account has leaves room for another");
+    let _others = open(&other, follow.clone()).await.expect("one account cannot use all read slots");
     let refusal = open(&other, follow.clone()).await.map(drop).unwrap_err();
     assert!(refusal.message().contains("its limit of 5"), "{refusal}");
     own.pop();
@@ -274,7 +287,7 @@ async fn open_reads_are_limited_per_account_and_per_node() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(DEADLINE, waiting).await.expect("a read that its client has left makes room");
+    timeout(DEADLINE, waiting).await.expect("an abandoned read releases its slot");
 }
 
 #[tokio::test]
@@ -289,7 +302,7 @@ async fn a_slow_reader_gets_small_pages_and_every_event() {
     }
     let mut pages = open(&caller, from(Start::Earliest(()))).await.unwrap();
     let mut seen = Vec::new();
-    while let Some(page) = timeout(DEADLINE, pages.next()).await.expect("it goes on") {
+    while let Some(page) = timeout(DEADLINE, pages.next()).await.expect("the next page arrives in time") {
         let page = page.unwrap();
         let bytes: usize = page.events.iter().map(prost::Message::encoded_len).sum();
         assert!(bytes <= (256 << 10) + 10_000, "a page of {bytes} bytes");

@@ -24,9 +24,11 @@ impl Stream {
         let (requests, outgoing) = mpsc::channel(1000);
         let mut publisher = caller.publisher.clone();
         let opened = publisher.publish_stream(ReceiverStream::new(outgoing));
-        let mut responses = timeout(DEADLINE, opened).await.expect("it opens in time").unwrap().into_inner();
-        // Told before anything is sent.
-        let first = timeout(DEADLINE, responses.next()).await.expect("it begins in time").unwrap().unwrap();
+        let mut responses =
+            timeout(DEADLINE, opened).await.expect("the stream opens in time").unwrap().into_inner();
+        // The server sends its window before the client sends anything.
+        let first =
+            timeout(DEADLINE, responses.next()).await.expect("the window arrives in time").unwrap().unwrap();
         let Some(Answer::Window(window)) = first.message else { panic!("{first:?}") };
         Self { requests, responses, window, sequence: 0 }
     }
@@ -42,14 +44,14 @@ impl Stream {
     }
 
     async fn next(&mut self) -> Result<PublishStreamResults, Status> {
-        let next = timeout(DEADLINE, self.responses.next()).await.expect("it answers in time");
-        match next.expect("it goes on")?.message {
+        let next = timeout(DEADLINE, self.responses.next()).await.expect("the response arrives in time");
+        match next.expect("the stream is still open")?.message {
             Some(Answer::Results(results)) => Ok(results),
             other => panic!("{other:?}"),
         }
     }
 
-    /// Outcomes of the next request's events: an offset or a reason each.
+    /// Returns an offset or an error reason for each event in the next request.
     async fn outcomes(&mut self) -> Vec<Result<u64, String>> {
         let response = self.next().await.unwrap();
         if let Some(first) = response.first_position {
@@ -68,7 +70,7 @@ fn refused(reason: &str) -> Result<u64, String> {
 }
 
 #[tokio::test]
-async fn requests_are_answered_in_order_and_runs_in_short() {
+async fn responses_are_ordered_and_consecutive_offsets_are_compacted() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let mut stream = Stream::open(&caller).await;
@@ -94,11 +96,14 @@ async fn requests_are_answered_in_order_and_runs_in_short() {
     }
     let Stream { requests, mut responses, .. } = stream;
     drop(requests);
-    assert!(timeout(DEADLINE, responses.next()).await.unwrap().is_none(), "it ends when the client is done");
+    assert!(
+        timeout(DEADLINE, responses.next()).await.unwrap().is_none(),
+        "the stream ends when the client finishes"
+    );
 }
 
 #[tokio::test]
-async fn a_final_refusal_skips_only_its_event() {
+async fn permanent_rejection_skips_only_its_event() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let mut stream = Stream::open(&caller).await;
@@ -110,7 +115,7 @@ async fn a_final_refusal_skips_only_its_event() {
 }
 
 #[tokio::test]
-async fn a_retryable_refusal_holds_its_partition_until_the_resume() {
+async fn retryable_rejection_blocks_partition_until_resume() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let mut stream = Stream::open(&caller).await;
@@ -132,7 +137,7 @@ async fn a_retryable_refusal_holds_its_partition_until_the_resume() {
 }
 
 #[tokio::test]
-async fn a_partition_without_a_leader_holds_its_stream_and_no_other() {
+async fn leaderless_partition_blocks_only_its_stream() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let homeless = super::publish::homeless(&node).await;
@@ -142,13 +147,13 @@ async fn a_partition_without_a_leader_holds_its_stream_and_no_other() {
     held.send(vec![event("c")]).await;
     assert_eq!(held.outcomes().await, [refused("ABORTED_BEHIND")]);
     held.send_as(true, vec![event("a")]).await;
-    assert_eq!(held.outcomes().await, [refused("NO_LEADER")], "a resume tries again");
+    assert_eq!(held.outcomes().await, [refused("NO_LEADER")], "a resume retries the partition");
     let mut other = Stream::open(&caller).await;
     other.send(vec![event("a")]).await;
     assert_eq!(other.outcomes().await, [Ok(0)]);
 }
 
-/// Publishes the event `probe` alone until it fares as told.
+/// Publishes the event `probe` on its own until the result equals `outcome`.
 async fn probe(caller: &Caller, outcome: Result<(), &str>) {
     let probed = async {
         loop {
@@ -159,11 +164,11 @@ async fn probe(caller: &Caller, outcome: Result<(), &str>) {
             }
         }
     };
-    timeout(DEADLINE, probed).await.expect("the disk is looked at");
+    timeout(DEADLINE, probed).await.expect("the free space is rechecked");
 }
 
 #[tokio::test]
-async fn a_full_disk_holds_its_stream_until_the_resume_even_with_room_again() {
+async fn full_disk_blocks_stream_until_resume_even_after_space_is_freed() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let mut stream = Stream::open(&caller).await;
@@ -182,7 +187,7 @@ async fn a_full_disk_holds_its_stream_until_the_resume_even_with_room_again() {
 }
 
 #[tokio::test]
-async fn a_refusal_holds_back_later_batches_before_it_is_answered() {
+async fn rejection_blocks_later_batches_before_it_is_reported() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let mut session = PublishSession::new(node.ingest.clone(), caller.tenant);
@@ -197,7 +202,7 @@ async fn a_refusal_holds_back_later_batches_before_it_is_answered() {
     node.fs.leave_free(100_000);
     probe(&caller, Err("DISK_FULL")).await;
     let refused = append("b").await;
-    // It is decided after the one before it.
+    // The probe is processed after the preceding event.
     probe(&caller, Err("DISK_FULL")).await;
     node.fs.leave_free(100_000_000);
     probe(&caller, Ok(())).await;
@@ -213,7 +218,7 @@ async fn a_refusal_holds_back_later_batches_before_it_is_answered() {
 }
 
 #[tokio::test]
-async fn a_client_that_ignores_its_window_is_read_no_faster_and_loses_nothing() {
+async fn client_that_ignores_window_is_throttled_without_loss() {
     let limits = IngestLimits { stream_window_events: 2, stream_window_bytes: 300, ..LIMITS };
     let node = Node::with(limits).await;
     let caller = node.caller("acme").await;
@@ -228,19 +233,19 @@ async fn a_client_that_ignores_its_window_is_read_no_faster_and_loses_nothing() 
 }
 
 #[tokio::test]
-async fn a_too_large_request_ends_the_stream_after_earlier_answers() {
+async fn oversized_request_ends_stream_after_earlier_responses() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let mut stream = Stream::open(&caller).await;
     stream.send(vec![event("a")]).await;
     stream.send((0..100).map(|nth| json(event(&nth.to_string()), &"x".repeat(9000))).collect()).await;
-    assert_eq!(stream.outcomes().await, [Ok(0)], "what came before is answered");
+    assert_eq!(stream.outcomes().await, [Ok(0)], "earlier requests still get responses");
     let end = stream.next().await.unwrap_err();
     assert_eq!(told(&end), (Code::InvalidArgument, "REQUEST_TOO_LARGE".to_owned(), false));
 }
 
 #[tokio::test]
-async fn a_stopping_node_says_so_and_answers_for_a_while() {
+async fn stopping_node_announces_shutdown_and_keeps_responding_briefly() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let mut stream = Stream::open(&caller).await;
@@ -250,7 +255,7 @@ async fn a_stopping_node_says_so_and_answers_for_a_while() {
     let told_of = timeout(DEADLINE, stream.responses.next()).await.unwrap().unwrap().unwrap();
     assert_eq!(told_of.message, Some(Answer::Closing(PublishStreamClosing {})));
     stream.send(vec![event("b")]).await;
-    assert_eq!(stream.outcomes().await, [Ok(1)], "what is under way is taken");
+    assert_eq!(stream.outcomes().await, [Ok(1)], "in-flight requests are accepted");
     let end = stream.next().await.unwrap_err();
     assert_eq!(told(&end), (Code::Unavailable, "DRAINING".to_owned(), true));
 }
@@ -272,7 +277,7 @@ async fn a_client_that_disconnects_leaves_no_task_and_no_permit() {
         }
     })
     .await
-    .expect("its tasks end");
+    .expect("the stream's tasks end");
     let all = usize::try_from(LIMITS.inflight_bytes_max).unwrap();
-    assert!(node.ingest.admit(all).is_ok(), "its shares are back");
+    assert!(node.ingest.admit(all).is_ok(), "the stream's permits are released");
 }

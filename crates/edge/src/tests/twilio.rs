@@ -1,4 +1,4 @@
-//! The REST API as Twilio's libraries call it: forms in, JSON out.
+//! Tests the REST API with form requests and JSON responses, as Twilio's libraries use it.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{Method, StatusCode, header};
@@ -13,7 +13,7 @@ use super::*;
 const EXAMPLE: &str =
     r#"{"destination": "https://example.com/hook", "method": "POST", "batch_events": true}"#;
 
-/// A caller with the user name and the password of `authorization: Basic`.
+/// A caller that uses Basic authentication.
 struct User<'a> {
     node: &'a Node,
     credential: String,
@@ -69,7 +69,7 @@ fn refused(answer: &(StatusCode, Value)) -> (u16, u64) {
 }
 
 #[tokio::test]
-async fn a_sink_is_made_found_renamed_listed_and_deleted() {
+async fn sink_is_created_fetched_renamed_listed_and_deleted() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let user = User::of(&node, &caller);
@@ -101,7 +101,7 @@ async fn a_sink_is_made_found_renamed_listed_and_deleted() {
 }
 
 #[tokio::test]
-async fn a_subscription_has_its_event_types_as_objects() {
+async fn subscribed_events_are_separate_resources() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     node.event_type(&caller, "sent", None, EventTypeStatus::Available).await;
@@ -132,7 +132,7 @@ async fn a_subscription_has_its_event_types_as_objects() {
 }
 
 #[tokio::test]
-async fn a_schema_is_found_by_its_type_and_read_by_anybody() {
+async fn schema_is_linked_from_its_type_and_publicly_readable() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let document = r#"{ "type": "object" }"#;
@@ -156,7 +156,7 @@ async fn a_schema_is_found_by_its_type_and_read_by_anybody() {
 }
 
 #[tokio::test]
-async fn a_link_leads_to_its_type_whatever_the_name_and_a_subscription_takes_another_sink() {
+async fn type_links_are_escaped_and_subscription_can_change_sink() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let user = User::of(&node, &caller);
@@ -174,7 +174,7 @@ async fn a_link_leads_to_its_type_whatever_the_name_and_a_subscription_takes_ano
 }
 
 #[tokio::test]
-async fn pages_lead_to_each_other_and_to_no_other_list() {
+async fn page_links_are_valid_only_for_their_list() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let user = User::of(&node, &caller);
@@ -202,7 +202,7 @@ async fn pages_lead_to_each_other_and_to_no_other_list() {
 }
 
 #[tokio::test]
-async fn callers_are_who_their_key_says_whatever_user_they_name() {
+async fn key_identifies_caller_regardless_of_user_name() {
     let node = Node::new().await;
     let (caller, other) = (node.caller("acme").await, node.caller("other").await);
     let (key, secret) = (caller.tenant.key().to_string(), caller.key.rsplit('_').next().unwrap());
@@ -225,7 +225,7 @@ async fn callers_are_who_their_key_says_whatever_user_they_name() {
 }
 
 #[tokio::test]
-async fn wrong_requests_say_what_is_wrong_and_change_nothing() {
+async fn invalid_requests_explain_the_error_and_change_nothing() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let user = User::of(&node, &caller);
@@ -274,7 +274,7 @@ async fn wrong_requests_say_what_is_wrong_and_change_nothing() {
 }
 
 #[tokio::test]
-async fn each_operation_is_refused_to_roles_without_the_right_and_to_other_accounts() {
+async fn operations_reject_unauthorized_roles_and_other_accounts() {
     use fanfare_catalog::Role::{Admin, Operator, Publisher, Reader};
     let node = Node::new().await;
     let (owner, other) = (node.caller("acme").await, node.caller("other").await);
@@ -339,7 +339,7 @@ async fn each_operation_is_refused_to_roles_without_the_right_and_to_other_accou
 }
 
 #[tokio::test]
-async fn too_many_changes_are_refused_with_twilios_code() {
+async fn change_rate_limit_returns_twilio_code() {
     let change_limits = ChangeLimits { per_second: 1, burst: 1, running_max: 8 };
     let node = Node::start(NodeOptions { change_limits, ..NodeOptions::default() }).await;
     let user = User::of(&node, &node.caller("acme").await);

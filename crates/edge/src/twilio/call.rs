@@ -1,4 +1,4 @@
-//! A request whose caller may make it: where it goes, and what it says.
+//! An authorized request, with its path and parameters.
 
 use std::{collections::BTreeMap, str::FromStr};
 
@@ -12,33 +12,33 @@ use super::response::TwilioError;
 pub(super) struct Call {
     pub(super) tenant: Tenant,
     pub(super) control: Control,
-    /// Scheme and host that links begin with.
+    /// The scheme and host for links.
     pub(super) base_url: String,
     pub(super) path: String,
-    /// The parts of the path that name objects.
+    /// The values of the path parameters.
     pub(super) names: Vec<String>,
     pub(super) parameters: Parameters,
 }
 
 impl Call {
-    /// The object that the path names at `place`.
-    pub(super) fn name(&self, place: usize) -> &str {
-        &self.names[place]
+    /// Returns the path parameter at this index.
+    pub(super) fn name(&self, index: usize) -> &str {
+        &self.names[index]
     }
 
-    /// The absolute address of `path`, which follows the version of the API. Libraries follow links as they are.
+    /// Returns the absolute URL of `path`, which is relative to `/v1/`. Twilio's libraries follow links verbatim.
     pub(super) fn link(&self, path: &str) -> String {
         format!("{}/v1/{path}", self.base_url)
     }
 }
 
-/// A name as one segment of a link's path.
+/// Percent-encodes a name as one path segment.
 pub(super) fn segment(name: &str) -> PercentEncode<'_> {
     const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_').remove(b'*');
     utf8_percent_encode(name, ENCODED)
 }
 
-/// Parameters of the query and of the form, by name; a name may come several times.
+/// The query and form parameters, by name. A name can appear more than once.
 #[derive(Debug, Default)]
 pub(super) struct Parameters(BTreeMap<String, Vec<String>>);
 
@@ -59,36 +59,33 @@ impl Parameters {
         self.0.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// # Errors
-    /// If the parameter is missing or empty.
+    /// Returns the parameter. Fails if it is missing or empty.
     pub(super) fn required(&self, name: &str) -> Result<&str, TwilioError> {
         self.get(name).filter(|value| !value.is_empty()).ok_or_else(|| TwilioError::missing(name))
     }
 
-    /// # Errors
-    /// If the parameter is there and cannot be read.
+    /// Parses the parameter, if it is present.
     pub(super) fn parsed<T: FromStr>(&self, name: &str) -> Result<Option<T>, TwilioError> {
         let Some(value) = self.get(name) else { return Ok(None) };
         value
             .parse()
             .map(Some)
-            .map_err(|_| TwilioError::invalid(format!("{name}: {value:?} is no valid value")))
+            .map_err(|_| TwilioError::invalid(format!("{name}: {value:?} is not a valid value")))
     }
 }
 
-/// The address by which clients know the node.
+/// The base URL at which clients reach the node.
 #[derive(Clone, Debug)]
 pub(crate) enum BaseUrl {
     Configured(String),
-    /// The host that each request names.
+    /// Uses the host of each request.
     OfRequest {
         is_encrypted: bool,
     },
 }
 
 impl BaseUrl {
-    /// # Errors
-    /// If the request names no host.
+    /// Returns the base URL for a request. Fails if none is configured and the request has no valid host.
     pub(super) fn of(&self, parts: &Parts) -> Result<String, TwilioError> {
         let is_encrypted = match self {
             Self::Configured(url) => return Ok(url.trim_end_matches('/').to_owned()),
@@ -97,7 +94,7 @@ impl BaseUrl {
         let host = || parts.headers.get(header::HOST)?.to_str().ok()?.parse::<Authority>().ok();
         let host = Uri::authority(&parts.uri).cloned().or_else(host);
         let host = host.filter(|host| !host.as_str().contains('@'));
-        let host = host.ok_or_else(|| TwilioError::invalid("The header Host names no host"))?;
+        let host = host.ok_or_else(|| TwilioError::invalid("The Host header is missing or invalid"))?;
         Ok(format!("{}://{host}", if is_encrypted { "https" } else { "http" }))
     }
 }

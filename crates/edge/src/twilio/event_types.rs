@@ -1,4 +1,4 @@
-//! `/v1/Types`: what subscriptions can choose.
+//! `/v1/Types`: the event types that subscriptions can select.
 
 use std::sync::Arc;
 

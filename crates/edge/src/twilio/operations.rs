@@ -1,4 +1,4 @@
-//! The operations of the API. Each needs the permission of the gRPC method that does the same.
+//! The API's operations. Each requires the same permission as the equivalent gRPC method.
 
 use futures_util::future::{BoxFuture, FutureExt};
 use http::Method;
@@ -14,7 +14,7 @@ type Handler = fn(&Call) -> BoxFuture<'_, Result<TwilioResponse, TwilioError>>;
 
 pub(super) struct Operation {
     pub(super) verb: Method,
-    /// The path below `/v1/`. A segment in braces names an object.
+    /// The path under `/v1/`. A segment in braces is a path parameter.
     pub(super) route: &'static str,
     /// The gRPC method with the same effect.
     pub(super) method: &'static str,

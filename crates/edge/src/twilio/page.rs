@@ -1,4 +1,4 @@
-//! Lists in pages, as Twilio's libraries follow them: by the absolute address of the next one.
+//! Pagination. Twilio's libraries follow the absolute URL of the next page.
 
 use std::{fmt::Display, str::FromStr};
 
@@ -12,18 +12,15 @@ use super::{
 };
 use crate::page::PagedList;
 
-/// Code of Twilio's dictionary: "Incorrect values for pagination".
-const PAGING_WRONG: u32 = 91002;
+/// Twilio's error code for "Incorrect values for pagination".
+const INVALID_PAGINATION: u32 = 91002;
 const SIZE_DEFAULT: u32 = 50;
 const SIZE_MAX: u32 = 1000;
 
-/// Answers the page that `call` asks for.
+/// Returns the page that `call` requests. Fails if the paging parameters are invalid.
 ///
-/// `items` are all of the list, by rising key; `key` names the field that holds them, and `filters` the parameters that chose
-/// them.
-///
-/// # Errors
-/// If the parameters of the page are wrong.
+/// `items` is the whole list in ascending key order. `key` is the response field that holds the items, and `filters`
+/// names the parameters that selected them.
 pub(super) fn answer<T, K: FromStr + Display + Ord>(
     call: &Call,
     key: &str,
@@ -32,11 +29,11 @@ pub(super) fn answer<T, K: FromStr + Display + Ord>(
     document: impl Fn(&T) -> Value,
 ) -> Result<TwilioResponse, TwilioError> {
     let number = |name| {
-        let wrong = || {
+        let invalid = || {
             let message = format!("{name} must be an integer greater than or equal to zero");
-            TwilioError::new(StatusCode::BAD_REQUEST, PAGING_WRONG, message)
+            TwilioError::new(StatusCode::BAD_REQUEST, INVALID_PAGINATION, message)
         };
-        call.parameters.get(name).map(|value| value.parse::<u32>().map_err(|_| wrong())).transpose()
+        call.parameters.get(name).map(|value| value.parse::<u32>().map_err(|_| invalid())).transpose()
     };
     let size = number("PageSize")?.filter(|size| *size > 0).unwrap_or(SIZE_DEFAULT).min(SIZE_MAX);
     let page = number("Page")?.unwrap_or(0);
@@ -81,7 +78,7 @@ pub(super) fn answer<T, K: FromStr + Display + Ord>(
     })))
 }
 
-/// An item of a list, and its place in the order.
+/// A list item and its sort key.
 pub(super) struct PageItem<K, T> {
     pub(super) key: K,
     pub(super) item: T,

@@ -1,4 +1,4 @@
-//! Responses as Twilio's libraries expect them: JSON, and errors with a code from Twilio's dictionary.
+//! JSON responses and errors in the format that Twilio's libraries expect.
 
 use axum::response::{IntoResponse, Response};
 use fanfare_control::{ControlError, FieldViolation};
@@ -8,15 +8,15 @@ use serde_json::{Value, json};
 
 use crate::problem::Problem;
 
-/// A request that is wrong in a way that has no code of its own.
-const REQUEST_WRONG: u32 = 20001;
+/// Twilio's code for an invalid request that has no more specific code.
+const INVALID_REQUEST: u32 = 20001;
 const NOT_FOUND: u32 = 20404;
 
-/// An answer of success.
+/// A successful response.
 #[derive(Debug)]
 pub(super) struct TwilioResponse {
     status: StatusCode,
-    /// None: the answer is empty.
+    /// `None` if the body is empty.
     document: Option<String>,
 }
 
@@ -33,7 +33,7 @@ impl TwilioResponse {
         Self { status: StatusCode::NO_CONTENT, document: None }
     }
 
-    /// A document that is answered as it is stored.
+    /// Returns a response whose body is `document`, unchanged.
     pub(super) fn verbatim(document: &str) -> Self {
         Self { status: StatusCode::OK, document: Some(document.to_owned()) }
     }
@@ -50,7 +50,7 @@ impl IntoResponse for TwilioResponse {
     }
 }
 
-/// An answer other than success.
+/// An error response.
 #[derive(Debug)]
 pub(crate) struct TwilioError {
     status: StatusCode,
@@ -65,7 +65,7 @@ impl TwilioError {
     }
 
     pub(super) fn invalid(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, REQUEST_WRONG, message)
+        Self::new(StatusCode::BAD_REQUEST, INVALID_REQUEST, message)
     }
 
     pub(super) fn missing(parameter: &str) -> Self {
@@ -77,19 +77,19 @@ impl TwilioError {
         Self::new(StatusCode::NOT_FOUND, NOT_FOUND, format!("The requested resource {path} was not found"))
     }
 
-    /// The same with `code` where Twilio has one for requests like this that are wrong.
+    /// Replaces the generic invalid request code with the more specific `code`.
     pub(super) fn of_wrong_request(self, code: u32) -> Self {
-        let is_wrong = self.code == REQUEST_WRONG;
-        Self { code: if is_wrong { code } else { self.code }, ..self }
+        let is_generic = self.code == INVALID_REQUEST;
+        Self { code: if is_generic { code } else { self.code }, ..self }
     }
 
-    /// The same, in the words of this API: `field` of the other one is `parameter` here.
+    /// Replaces the gRPC name `field` in the message with this API's name `parameter`.
     pub(super) fn naming(mut self, field: &str, parameter: &str) -> Self {
         self.message = self.message.replace(field, parameter);
         self
     }
 
-    /// The same as a refusal of the request, not of its path.
+    /// Changes the status to 400, for an error that concerns a parameter rather than the path.
     pub(super) fn of_parameter(self) -> Self {
         Self { status: StatusCode::BAD_REQUEST, ..self }
     }
@@ -136,7 +136,7 @@ impl From<FieldViolation> for TwilioError {
     }
 }
 
-/// Twilio's libraries take a fraction of a second for text.
+/// Formats a time in whole seconds. Twilio's libraries would treat a time with a fraction as a plain string.
 pub(super) fn date(time: Timestamp) -> Option<String> {
     let time = jiff::Timestamp::from_millisecond(i64::try_from(time.0).ok()?).ok()?;
     Some(time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string())

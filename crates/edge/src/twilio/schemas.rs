@@ -1,4 +1,4 @@
-//! `/v1/Schemas`, and `/schemas`: the documents themselves, for anybody who knows their names.
+//! `/v1/Schemas`, and `/schemas`, which serves the schema documents without authentication.
 
 use fanfare_control::{Control, ListRequest, VersionedSchema};
 use serde_json::{Value, json};
@@ -46,7 +46,7 @@ fn document_of(call: &Call, VersionedSchema { schema, number, version }: &Versio
     })
 }
 
-/// The JSON Schema at `path`, which is made of an account's id, a schema's id and a version.
+/// Returns the JSON Schema at `path`, which has the form `ACCOUNT/SCHEMA/VERSION`.
 pub(super) fn document(control: &Control, path: &str) -> Result<TwilioResponse, TwilioError> {
     let parts: Vec<_> = path.split('/').collect();
     let found = match parts.as_slice() {

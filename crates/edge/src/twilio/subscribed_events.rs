@@ -1,4 +1,4 @@
-//! `/v1/Subscriptions/{Sid}/SubscribedEvents`: the event types that a subscription chooses.
+//! `/v1/Subscriptions/{Sid}/SubscribedEvents`: the event types that a subscription selects.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use super::{
     subscriptions::{check_type, of_types, types_empty, version},
 };
 
-/// Codes of Twilio's dictionary.
+/// A code from Twilio's error dictionary.
 const TYPE_TWICE: u32 = 91101;
 
 pub(super) async fn list(call: &Call) -> Result<TwilioResponse, TwilioError> {
@@ -29,7 +29,7 @@ pub(super) async fn create(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let event_type = call.parameters.required("Type")?;
     let version = version(call.parameters.parsed("SchemaVersion")?);
     if stored(call)?.types.iter().any(|chosen| chosen.event_type == event_type) {
-        let message = format!("The subscription has the event type {event_type} already");
+        let message = format!("The subscription already includes the event type {event_type}");
         return Err(TwilioError::new(StatusCode::BAD_REQUEST, TYPE_TWICE, message));
     }
     check_type(call, event_type)?;
@@ -63,7 +63,7 @@ fn stored(call: &Call) -> Result<Arc<Subscription>, TwilioError> {
     Ok(call.control.subscription(call.tenant, call.name(0))?.subscription)
 }
 
-/// Gives the subscription `event_type` at `version` in place of what it has of the type, or takes the type away.
+/// Sets the subscription's version of `event_type`, or removes the type if `version` is `None`.
 async fn change(
     call: &Call,
     event_type: &str,

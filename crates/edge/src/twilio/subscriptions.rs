@@ -1,4 +1,4 @@
-//! `/v1/Subscriptions`. The event types of a subscription are objects of their own, see `subscribed_events`.
+//! `/v1/Subscriptions`. A subscription's event types are separate resources (see `subscribed_events`).
 
 use fanfare_control::{
     ControlError, ListRequest, Selector, SelectorVersion, SubscriptionSettings, SubscriptionStatus,
@@ -15,13 +15,13 @@ use super::{
     sinks,
 };
 
-/// Codes of Twilio's dictionary.
+/// Codes from Twilio's error dictionary.
 const NOT_CREATED: u32 = 91101;
 const TYPES_EMPTY: u32 = 91103;
 
 const SUBACCOUNTS: &str = "ReceiveEventsFromSubaccounts";
 
-/// A value of the parameter `Types`.
+/// A value of the `Types` parameter.
 #[derive(Deserialize)]
 struct ChosenType {
     #[serde(rename = "type")]
@@ -44,7 +44,7 @@ pub(super) async fn list(call: &Call) -> Result<TwilioResponse, TwilioError> {
 
 pub(super) async fn create(call: &Call) -> Result<TwilioResponse, TwilioError> {
     if call.parameters.get("Description") == Some("") {
-        return Err(TwilioError::invalid("Description is empty: give a text").of_wrong_request(NOT_CREATED));
+        return Err(TwilioError::invalid("Description must not be empty").of_wrong_request(NOT_CREATED));
     }
     let description = call.parameters.required("Description")?.to_owned();
     let sink_id = call.parameters.required("SinkSid")?.to_owned();
@@ -77,7 +77,7 @@ pub(super) async fn fetch(call: &Call) -> Result<TwilioResponse, TwilioError> {
 pub(super) async fn update(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let description = call.parameters.get("Description").filter(|description| !description.is_empty());
     let subaccounts = call.parameters.parsed(SUBACCOUNTS)?;
-    // Libraries from before July 2025 send it.
+    // Libraries released before July 2025 send this parameter.
     let sink = call.parameters.get("SinkSid");
     if let Some(sink) = sink {
         call.control.subscription(call.tenant, call.name(0))?;
@@ -103,26 +103,26 @@ pub(super) fn types_empty() -> TwilioError {
     TwilioError::new(StatusCode::BAD_REQUEST, TYPES_EMPTY, "A subscription needs at least one event type")
 }
 
-/// # Errors
-/// If there is no such event type, with the code for that: for the catalog the whole subscription would be wrong.
+/// Checks that the event type exists. This returns Twilio's specific code, whereas the catalog would report only that
+/// the subscription is invalid.
 pub(super) fn check_type(call: &Call, event_type: &str) -> Result<(), TwilioError> {
     let found = call.control.event_type(call.tenant, event_type);
     found.map(drop).map_err(|error| TwilioError::from(error).of_parameter())
 }
 
-/// An error about the event types of a subscription.
+/// Converts an error about a subscription's event types.
 pub(super) fn of_types(error: ControlError) -> TwilioError {
     TwilioError::from(error).naming("subscription.selectors", "Types")
 }
 
-/// Without a version, the latest one at this time is chosen.
+/// Without a version, the subscription is pinned to the current latest version.
 pub(super) fn version(schema_version: Option<u32>) -> SelectorVersion {
     schema_version.map_or(SelectorVersion::Latest, SelectorVersion::Pinned)
 }
 
 fn selector(chosen: &str) -> Result<Selector, TwilioError> {
     let ChosenType { event_type, schema_version } = serde_json::from_str(chosen).map_err(|error| {
-        TwilioError::invalid(format!("Types: {error}; each is a JSON object with the field type"))
+        TwilioError::invalid(format!("Types: {error}; each value must be a JSON object with a type field"))
     })?;
     Ok(Selector { event_type, version: version(schema_version) })
 }

@@ -105,7 +105,7 @@ fn activity_request(
     Ok(ActivityRequest { from, before, page })
 }
 
-/// A token is good for the same method with the same other arguments.
+/// Parses the paging parameters. A token is valid only for the same method and arguments.
 fn paged(size: u32, token: &str, arguments: &impl Debug) -> Result<(PagedList, ListRequest<u64>), Problem> {
     let list = PagedList::filtered("activity", &KeyHash::of(&format!("{arguments:?}")).0.to_string());
     list.request(size, token).map(|page| (list, page))
@@ -115,7 +115,7 @@ fn outcomes(numbers: &[i32]) -> Result<Vec<AttemptOutcome>, Problem> {
     let named = OUTCOMES.iter().filter(|(_, wire)| numbers.contains(&(*wire).into()));
     let named: Vec<_> = named.map(|(outcome, _)| *outcome).collect();
     if named.len() != numbers.len() {
-        return Err(Problem::field("outcomes", "has a value twice, or one that is no outcome"));
+        return Err(Problem::field("outcomes", "contains a duplicate or unknown outcome"));
     }
     Ok(named)
 }

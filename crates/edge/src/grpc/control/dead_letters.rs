@@ -89,7 +89,7 @@ async fn list(
     let v1::ListDeadLettersRequest { subscription_id, page_size, page_token, filter, order, view } = request;
     let newest_first = known::<v1::DeadLetterOrder>("order", order)? == v1::DeadLetterOrder::NewestFirst;
     let is_full = known::<v1::DeadLetterView>("view", view)? == v1::DeadLetterView::Full;
-    // A token is good for its own arguments.
+    // A token is valid only for the same arguments.
     let filter = filter.unwrap_or_default();
     let arguments = EventIdHash::of(&subscription_id, &format!("{newest_first} {filter:?}"));
     let list = PagedList::filtered("dead_letters", &format!("{:032x}", arguments.0));
@@ -119,7 +119,7 @@ fn to_message(dead_letter: DeadLetter) -> v1::DeadLetter {
         event: Some(v1::StoredEvent {
             position: Some(position::to_api(dead_letter.partition, dead_letter.offset)),
             append_time: Some(to_api(dead_letter.append_time)),
-            // It was an event when it was published. Bytes that are none are left out rather than made up.
+            // The event was valid when it was published. If it no longer decodes, omit it.
             event: CloudEvent::decode(dead_letter.event).ok(),
         }),
     }

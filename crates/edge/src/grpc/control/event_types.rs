@@ -78,7 +78,7 @@ fn settings(event_type: v1::EventType) -> Result<EventTypeSettings, FieldViolati
     })
 }
 
-/// None if it is not specified.
+/// Returns `None` if the status is unspecified.
 fn status(number: i32) -> Result<Option<EventTypeStatus>, FieldViolation> {
     match v1::EventTypeStatus::try_from(number) {
         Ok(v1::EventTypeStatus::Unspecified) => Ok(None),
@@ -86,7 +86,7 @@ fn status(number: i32) -> Result<Option<EventTypeStatus>, FieldViolation> {
         Ok(v1::EventTypeStatus::Deprecated) => Ok(Some(EventTypeStatus::Deprecated)),
         Ok(v1::EventTypeStatus::Restricted) => Ok(Some(EventTypeStatus::Restricted)),
         Ok(v1::EventTypeStatus::Discontinued) => Ok(Some(EventTypeStatus::Discontinued)),
-        Err(_) => Err(FieldViolation::new("event_type.status", format!("{number} is not a status"))),
+        Err(_) => Err(FieldViolation::new("event_type.status", format!("{number} is not a valid status"))),
     }
 }
 

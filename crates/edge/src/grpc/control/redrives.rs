@@ -1,4 +1,4 @@
-//! Redrives of dead letters as messages.
+//! Converts redrives to and from protobuf messages.
 
 use fanfare_control::{
     Control, DeadLetterFilter, DeadLetterFilterSettings, Redrive, RedriveKind, RedriveRequest, RedriveState,
@@ -13,8 +13,7 @@ use crate::{
     problem::Problem,
 };
 
-/// # Errors
-/// If a time of the filter is out of range.
+/// Builds a redrive request. Fails if a time in the filter is out of range.
 pub(super) fn request(
     subscription_id: String,
     kind: RedriveKind,
@@ -29,8 +28,7 @@ pub(super) fn request(
     })
 }
 
-/// # Errors
-/// If a time is out of range.
+/// Converts a filter. Fails if one of its times is out of range.
 pub(super) fn filter_settings(filter: v1::DeadLetterFilter) -> Result<DeadLetterFilterSettings, Problem> {
     let v1::DeadLetterFilter { ids, reasons, start_time, end_time } = filter;
     let from = start_time.map(|time| from_api("filter.start_time", time)).transpose()?;

@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_its_id_and_its_arguments() {
+    fn hash_covers_method_and_arguments_but_not_request_id() {
         let pause = |id: &str, request_id: &str| v1::PauseSubscriptionRequest {
             id: id.to_owned(),
             request_id: request_id.to_owned(),

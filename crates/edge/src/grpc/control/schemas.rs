@@ -149,7 +149,7 @@ fn with_document(version: &VersionedSchema) -> v1::SchemaVersion {
     v1::SchemaVersion { document: version.version.document.to_string(), ..without_document(version) }
 }
 
-/// A version as lists have it: documents may be large.
+/// Converts a version for use in lists, which omit the document because it can be large.
 fn without_document(version: &VersionedSchema) -> v1::SchemaVersion {
     let VersionedSchema { schema, number, version } = version;
     v1::SchemaVersion {

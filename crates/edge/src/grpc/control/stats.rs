@@ -1,4 +1,4 @@
-//! Outcomes of subscriptions' events as messages.
+//! Converts subscription statistics to protobuf messages.
 
 use fanfare_control::{Control, DeliveryState, SubscriptionStats, Tenant};
 use fanfare_proto::v1;

@@ -1,4 +1,4 @@
-//! The reading half: joins the requests that have arrived into batches and appends them.
+//! The reading half of a publish stream, which combines requests into batches and appends them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,11 +21,11 @@ use crate::{
     problem::Problem,
 };
 
-/// A batch that has reached either is appended, even if more requests have arrived.
+/// A batch is appended once it reaches either limit, even if more requests are waiting.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 const BATCH_EVENTS_MAX: usize = 4096;
-/// A client that was told of the node's end has so long to go elsewhere.
-const NODE_LEFT_WITHIN: Duration = Duration::from_secs(1);
+/// How long the stream stays open after the node starts shutting down, so that the client can reconnect elsewhere.
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 pub(super) struct RequestReader {
     ingest: Ingest,
@@ -35,7 +35,7 @@ pub(super) struct RequestReader {
     requests: Streaming<Bytes>,
     items: mpsc::Sender<StreamItem>,
     window: Window,
-    /// Read and not part of the last batch: a request, or the end of the stream.
+    /// A request, or the end of the stream, that was read but did not join the last batch.
     read_ahead: Option<Result<Option<Request>, Status>>,
 }
 
@@ -52,7 +52,7 @@ impl RequestReader {
         let stop = ingest.stop().clone();
         let node_end = Box::pin(async move {
             stop.cancelled().await;
-            sleep(NODE_LEFT_WITHIN).await;
+            sleep(SHUTDOWN_GRACE_PERIOD).await;
             Problem::from(&Refusal::Draining)
         });
         Self { ingest, session, key_end, node_end, requests, items, window, read_ahead: None }
@@ -69,11 +69,11 @@ impl RequestReader {
                 return;
             }
         };
-        // A closed channel means that the client is gone: there is nobody to tell.
+        // The channel is closed only if the client has disconnected.
         drop(self.items.send(StreamItem::End(end)).await);
     }
 
-    /// The next requests, appended; none at the end of the stream.
+    /// Reads and appends the next batch. Returns `None` at the end of the stream.
     async fn next_batch(&mut self) -> Result<Option<StreamBatch>, Status> {
         let Some((first, mut permits)) = self.first_request().await? else { return Ok(None) };
         if first.resume {
@@ -88,7 +88,7 @@ impl RequestReader {
             permits.extend(window_permits);
             requests.push(next);
         }
-        let mut batch = self.session.start_batch(size).map_err(|refusal| Problem::from(&refusal))?;
+        let mut batch = self.session.start_batch(size).map_err(|rejection| Problem::from(&rejection))?;
         for request in &requests {
             permits.extend(self.add(request, &mut batch).await);
         }
@@ -101,7 +101,8 @@ impl RequestReader {
         Ok(Some(StreamBatch { requests: requests.iter().map(pending).collect(), inflight, permits }))
     }
 
-    /// Waits for a request with its permits of the window, or for the end of the stream, its key or the node.
+    /// Waits for a request and its window permits. Returns early if the stream ends, the key becomes invalid or the
+    /// node stops.
     async fn first_request(&mut self) -> Result<Option<(Request, WindowPermits)>, Status> {
         let (ingest, read_ahead, requests) = (&self.ingest, &mut self.read_ahead, &mut self.requests);
         let next = async {
@@ -128,7 +129,7 @@ impl RequestReader {
         }
     }
 
-    /// A request that has arrived and may join the batch, with its permits of the window.
+    /// Returns a request that has already arrived and can join the batch, with its window permits.
     fn ready_request(&mut self) -> Option<(Request, WindowPermits)> {
         let message = self.requests.next().now_or_never()?;
         let request = match message.map(|message| parse(message, &self.ingest)).transpose() {
@@ -138,7 +139,7 @@ impl RequestReader {
                 return None;
             }
         };
-        // A resume begins a batch: partitions are opened for it and for later requests, not for earlier ones.
+        // A resume starts a new batch, because it must unblock partitions for later requests but not earlier ones.
         let permits = if request.resume { None } else { self.window.try_acquire(&request) };
         if permits.is_none() {
             self.read_ahead = Some(Ok(Some(request)));
@@ -147,7 +148,7 @@ impl RequestReader {
         permits.map(|permits| (request, permits))
     }
 
-    /// Validates a request's events into the batch, in memory that the node admits.
+    /// Reserves memory for a request, then validates its events and adds them to the batch.
     async fn add(&mut self, request: &Request, batch: &mut PublishBatch) -> Option<OwnedSemaphorePermit> {
         match self.ingest.admit(request.size_bytes()) {
             Ok(permit) => {
@@ -164,7 +165,7 @@ impl RequestReader {
 
 fn parse(message: Result<Bytes, Status>, ingest: &Ingest) -> Result<Request, Status> {
     let message = message.map_err(|status| match status.code() {
-        // Nothing but tonic's refusal to read a message that large.
+        // tonic returns this code only for an oversized message.
         Code::OutOfRange => request_too_large(ingest.limits().request_bytes_max),
         _ => status,
     })?;
@@ -173,7 +174,7 @@ fn parse(message: Result<Bytes, Status>, ingest: &Ingest) -> Result<Request, Sta
 
 type WindowPermits = Vec<OwnedSemaphorePermit>;
 
-/// Bound on the stream's unanswered requests. A client that sends more is not read until answers have left.
+/// Limits the stream's unacknowledged requests. When the window is full, reading pauses until responses are sent.
 struct Window {
     events: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
@@ -181,7 +182,7 @@ struct Window {
     bytes_max: u32,
 }
 
-/// Permits that a request needs.
+/// The permits that a request needs.
 struct WindowShare {
     events: u32,
     bytes: u32,
@@ -208,8 +209,8 @@ impl Window {
         Some(vec![events, bytes])
     }
 
-    /// A request larger than the window is taken alone. One without events counts as one event, because it is answered,
-    /// too.
+    /// A request larger than the window takes the whole window. An empty request counts as one event, because it also
+    /// needs a response.
     fn share(&self, request: &Request) -> WindowShare {
         let capped = |size: usize, max: u32| u32::try_from(size).unwrap_or(max).min(max);
         WindowShare {
@@ -224,10 +225,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_without_events_take_room_in_the_window() {
+    fn empty_requests_count_against_window() {
         let window = Window::new(3, 100);
         let empty = || Request::parse_stream(Bytes::new()).unwrap();
-        let permits: Vec<_> = (0..3).map(|_| window.try_acquire(&empty()).expect("there is room")).collect();
+        let permits: Vec<_> =
+            (0..3).map(|_| window.try_acquire(&empty()).expect("the window has capacity")).collect();
         assert!(window.try_acquire(&empty()).is_none());
         drop(permits);
         assert!(window.try_acquire(&empty()).is_some());

@@ -1,4 +1,4 @@
-//! The answering half: waits for the outcomes of batches in order and turns them into responses.
+//! The writing half of a publish stream, which awaits each batch in order and sends its responses.
 
 use std::time::Duration;
 
@@ -15,17 +15,17 @@ use crate::{
     problem::{Condition, Problem},
 };
 
-/// A client that reads no answer for so long is gone: the memory that its stream holds serves others.
-const ANSWERS_TAKEN_WITHIN: Duration = Duration::from_secs(30);
+/// A stream whose client reads no responses for this long is closed to free its memory.
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) type Responses = Vec<Message>;
 
 pub(super) struct ResponseWriter {
     ingest: Ingest,
     responses: mpsc::Sender<Responses>,
-    /// Ends the stream, behind the responses that were handed over.
+    /// Ends the stream with an error after the queued responses.
     failure: oneshot::Sender<Status>,
-    taken_within: Duration,
+    stall_timeout: Duration,
 }
 
 impl ResponseWriter {
@@ -34,7 +34,7 @@ impl ResponseWriter {
         responses: mpsc::Sender<Responses>,
         failure: oneshot::Sender<Status>,
     ) -> Self {
-        Self { ingest, responses, failure, taken_within: ANSWERS_TAKEN_WITHIN }
+        Self { ingest, responses, failure, stall_timeout: SEND_TIMEOUT }
     }
 
     pub(super) async fn run(self, mut items: mpsc::Receiver<StreamItem>) {
@@ -51,30 +51,30 @@ impl ResponseWriter {
                 () = self.ingest.stop().cancelled(), if !is_closing => None,
                 item = items.recv() => Some(item),
             };
-            // The permits are held until the connection has room for the answer.
+            // Hold the permits until the response has been queued.
             let (responses, _permits) = match item {
                 None => {
                     is_closing = true;
                     (vec![Message::Closing(PublishStreamClosing {})], Vec::new())
                 }
-                Some(Some(StreamItem::Batch(batch))) => self.answer(batch).await,
+                Some(Some(StreamItem::Batch(batch))) => self.respond(batch).await,
                 Some(Some(StreamItem::End(Err(status)))) => return self.fail(status),
                 Some(None | Some(StreamItem::End(Ok(())))) => return,
             };
-            match self.responses.send_timeout(responses, self.taken_within).await {
+            match self.responses.send_timeout(responses, self.stall_timeout).await {
                 Ok(()) => {}
                 Err(SendTimeoutError::Closed(_)) => return,
-                Err(SendTimeoutError::Timeout(_)) => return self.fail(answers_not_taken()),
+                Err(SendTimeoutError::Timeout(_)) => return self.fail(responses_not_read()),
             }
         }
     }
 
     fn fail(self, status: Status) {
-        // A closed channel means that the client is gone: there is nobody to tell.
+        // The channel is closed only if the client has disconnected.
         drop(self.failure.send(status));
     }
 
-    async fn answer(&self, batch: StreamBatch) -> (Responses, Vec<OwnedSemaphorePermit>) {
+    async fn respond(&self, batch: StreamBatch) -> (Responses, Vec<OwnedSemaphorePermit>) {
         let StreamBatch { requests, inflight, permits } = batch;
         let outcome = self.ingest.outcome(inflight).await;
         let mut first = 0;
@@ -83,18 +83,22 @@ impl ResponseWriter {
             responses.push(Message::Results(results_of(&request, &outcome, first)));
             first += request.events;
         }
-        assert_eq!(first, outcome.len(), "invariant violation: the requests of a batch have its events");
+        assert_eq!(
+            first,
+            outcome.len(),
+            "invariant violation: a batch's requests account for all of its events"
+        );
         (responses, permits)
     }
 }
 
-fn answers_not_taken() -> Status {
-    let message = "no answers were read for too long: what became of the events behind the last answer is unknown; \
-                   open a new stream and send them again, with the same ids";
+fn responses_not_read() -> Status {
+    let message = "the client stopped reading responses, so the outcome of the events after the last response is \
+        unknown: open a new stream and resend them with the same IDs";
     Problem::new(Condition::AnswersNotTaken, message).into()
 }
 
-/// The answer to a request whose first event is number `first` of the batch.
+/// Returns the results for a request whose events start at index `first` in the batch.
 fn results_of(request: &PendingRequest, outcome: &BatchOutcome, first: usize) -> PublishStreamResults {
     let events = first..first + request.events;
     let first_position = first_of_run(outcome, events.clone());
@@ -102,11 +106,11 @@ fn results_of(request: &PendingRequest, outcome: &BatchOutcome, first: usize) ->
         Some(_) => Vec::new(),
         None => results(events.map(|index| outcome.event_in_order(index))),
     };
-    let count = u32::try_from(request.events).expect("a request has few events");
+    let count = u32::try_from(request.events).expect("the number of events in a request is limited");
     PublishStreamResults { sequence: request.sequence, count, first_position, results }
 }
 
-/// Position of the first event if all were newly committed to one partition at consecutive offsets.
+/// Returns the first event's position if all events were newly committed at consecutive offsets in one partition.
 fn first_of_run(outcome: &BatchOutcome, events: std::ops::Range<usize>) -> Option<Position> {
     let mut first = None;
     for (nth, index) in (0..).zip(events) {
@@ -133,7 +137,7 @@ mod tests {
     use crate::{grpc::publish_stream::RESPONSES_MAX, tests::Node};
 
     #[tokio::test]
-    async fn a_client_that_reads_no_answers_loses_its_stream_and_its_memory() {
+    async fn stream_is_closed_and_memory_freed_when_client_stops_reading() {
         let node = Node::new().await;
         let (responses_in, _never_read) = mpsc::channel(RESPONSES_MAX);
         let (failure_in, failure) = oneshot::channel();
@@ -146,9 +150,9 @@ mod tests {
             assert!(items_in.try_send(StreamItem::Batch(batch)).is_ok());
         }
         let writer = ResponseWriter::new(node.ingest.clone(), responses_in, failure_in);
-        ResponseWriter { taken_within: Duration::from_millis(10), ..writer }.run(items).await;
-        assert!(items_in.is_closed(), "the request reader sees it");
-        let status = failure.await.expect("a client that wakes up learns that outcomes are missing");
+        ResponseWriter { stall_timeout: Duration::from_millis(10), ..writer }.run(items).await;
+        assert!(items_in.is_closed(), "the request reader sees the closed channel");
+        let status = failure.await.expect("the stream ends with an error");
         assert_eq!(status.code(), tonic::Code::DeadlineExceeded);
         assert_eq!(memory.available_permits(), 2 * RESPONSES_MAX);
     }

@@ -14,7 +14,7 @@ fn event(id: &str) -> CloudEvent {
 }
 
 #[test]
-fn requests_are_read_as_the_generated_messages_write_them() {
+fn requests_encoded_by_generated_code_are_parsed() {
     let events = vec![event("a"), CloudEvent::default(), event("c")];
     let expected: Vec<_> = events.iter().map(Message::encode_to_vec).collect();
 
@@ -32,7 +32,7 @@ fn requests_are_read_as_the_generated_messages_write_them() {
 }
 
 #[test]
-fn cut_or_flipped_requests_never_panic_and_ranges_stay_inside() {
+fn corrupt_requests_never_panic_or_yield_invalid_ranges() {
     let stream = v1::PublishStreamRequest { sequence: 7, resume: true, events: vec![event("a"), event("b")] };
     let bytes = stream.encode_to_vec();
     for cut in 0..bytes.len() {
@@ -51,13 +51,13 @@ fn cut_or_flipped_requests_never_panic_and_ranges_stay_inside() {
 }
 
 #[test]
-fn a_request_of_countless_tiny_events_is_refused() {
+fn request_with_too_many_events_is_rejected() {
     let bytes = [0x0a, 0x00].repeat(EVENTS_MAX + 1);
     assert_eq!(Request::parse(bytes.into()).unwrap_err(), RequestError::TooManyEvents);
 }
 
 #[test]
-fn responses_are_read_by_the_generated_messages() {
+fn responses_are_decoded_by_generated_code() {
     let time = prost_types::Timestamp { seconds: 5, nanos: 6 };
     let position = Some(Position { partition: 3, offset: 9 });
     let next_positions = vec![Position { partition: 3, offset: 10 }];

@@ -13,7 +13,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::*;
 
-/// A listener with TLS, and a client that trusts its authority.
+/// A TLS listener and a client that trusts its CA.
 struct Encrypted {
     listener: Listener,
     authority: Authority,
@@ -51,17 +51,17 @@ impl Encrypted {
         let stream = self.listener.connect_silently().await;
         let name = ServerName::try_from("localhost").unwrap();
         let connecting = timeout(DEADLINE, self.connector.connect(name, stream));
-        connecting.await.expect("the handshake ends in time").unwrap()
+        connecting.await.expect("the handshake completes in time").unwrap()
     }
 }
 
-/// What a client sees of the certificate of a new connection.
+/// Returns the certificate that the server presented.
 fn shown(stream: &TlsStream<TcpStream>) -> Vec<u8> {
     stream.get_ref().1.peer_certificates().unwrap()[0].to_vec()
 }
 
 #[tokio::test]
-async fn new_certificate_is_shown_to_new_connections_and_old_ones_go_on() {
+async fn reloaded_certificate_applies_to_new_connections_only() {
     let encrypted = Encrypted::start(LIMITS).await;
     let stream = encrypted.dial().await;
     let before = shown(&stream);
@@ -71,7 +71,7 @@ async fn new_certificate_is_shown_to_new_connections_and_old_ones_go_on() {
     write(&encrypted.folder, &encrypted.authority.sign("localhost"));
     encrypted.certificate.reload();
     let changed = async || {
-        anyhow::ensure!(shown(&encrypted.dial().await) != before, "the old one is shown");
+        anyhow::ensure!(shown(&encrypted.dial().await) != before, "the old certificate is still presented");
         Ok(())
     };
     eventually("a new certificate", DEADLINE, changed).await.unwrap();
@@ -79,7 +79,7 @@ async fn new_certificate_is_shown_to_new_connections_and_old_ones_go_on() {
 }
 
 #[tokio::test]
-async fn unfinished_handshakes_take_no_place_of_others_and_end() {
+async fn stalled_handshakes_are_evicted_and_time_out() {
     let encrypted = Encrypted::start(LIMITS).await;
     let mut silent = Vec::new();
     for _ in 0..LIMITS.connections_max {
@@ -90,7 +90,7 @@ async fn unfinished_handshakes_take_no_place_of_others_and_end() {
 
     let brief = ListenerLimits { idle_timeout: Duration::from_millis(20), ..LIMITS };
     let mut begun = Encrypted::start(brief).await.listener.connect_silently().await;
-    // The head of a TLS record that does not come.
+    // Send a TLS record header without its payload.
     begun.write_all(&[22, 3, 1, 2, 0]).await.unwrap();
     is_closed(&mut begun).await;
 }

@@ -1,4 +1,4 @@
-//! Subaccounts: whose they are, who reaches them, and their end.
+//! Tests the ownership, access control and deletion of subaccounts.
 
 use fanfare_catalog::Role;
 use fanfare_proto::v1::{
@@ -29,7 +29,7 @@ async fn listed(accounts: &Accounts) -> Vec<String> {
     names
 }
 
-/// A key of `account`, made by the owner of `key`.
+/// Uses `key` to create a key in `account`.
 async fn key_of(node: &Node, key: &str, account: &str) -> Result<String, Status> {
     let mut keys = ApiKeyServiceClient::with_interceptor(node.channel.clone(), Bearer(key.to_owned()));
     let api_key =
@@ -39,13 +39,13 @@ async fn key_of(node: &Node, key: &str, account: &str) -> Result<String, Status>
 }
 
 #[tokio::test]
-async fn an_admin_reaches_its_own_account_and_its_subaccounts() {
+async fn admin_can_access_own_account_and_subaccounts() {
     let node = Node::new().await;
     let (acme, other) = (node.caller("acme").await, node.caller("other").await);
     let parent = acme.tenant.account().to_string();
     let (own, stranger) = (accounts(&node, &acme.key), accounts(&node, &other.key));
     let eu = create(&own, "acme eu", "").await.unwrap();
-    assert_eq!(eu.parent_id, parent, "an admin need not name its account");
+    assert_eq!(eu.parent_id, parent, "the parent defaults to the admin's account");
     create(&own, "acme us", &parent).await.unwrap();
     assert_eq!(listed(&own).await, ["acme", "acme eu", "acme us"]);
     assert_eq!(listed(&stranger).await, ["other"]);
@@ -56,7 +56,7 @@ async fn an_admin_reaches_its_own_account_and_its_subaccounts() {
     let deeper = create(&child, "acme eu north", "").await.unwrap_err();
     assert_eq!((deeper.code(), deeper.message().contains("subaccount")), (Code::InvalidArgument, true));
 
-    // Nobody learns whether another's account exists.
+    // The errors must not reveal whether another tenant's account exists.
     let before = node.catalog.view();
     for (caller, key, foreign) in [(&stranger, &other.key, &eu.id), (&child, &key, &parent)] {
         let id = || foreign.clone();
@@ -77,7 +77,7 @@ async fn an_admin_reaches_its_own_account_and_its_subaccounts() {
 }
 
 #[tokio::test]
-async fn what_a_subaccount_has_is_reached_with_its_own_keys_alone() {
+async fn subaccount_resources_require_subaccount_keys() {
     let node = Node::new().await;
     let acme = node.caller("acme").await;
     let eu = create(&accounts(&node, &acme.key), "acme eu", "").await.unwrap();
@@ -96,7 +96,7 @@ async fn what_a_subaccount_has_is_reached_with_its_own_keys_alone() {
 }
 
 #[tokio::test]
-async fn a_deleted_account_leaves_nothing_that_answers() {
+async fn deleted_account_is_no_longer_accessible() {
     let node = Node::new().await;
     let acme = node.caller("acme").await;
     let own = accounts(&node, &acme.key);

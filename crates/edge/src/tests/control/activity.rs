@@ -1,4 +1,4 @@
-//! Attempts, errors and audit as an account reads them.
+//! Tests the delivery, error and audit logs.
 
 use fanfare_catalog::Role;
 use fanfare_proto::v1::activity_service_client::ActivityServiceClient;
@@ -9,7 +9,7 @@ use super::*;
 const HOOK: &str = "https://user:hidden@example.com/hidden?token=hidden";
 const ERROR_TYPE: &str = "com.twilio.error-logs.error.logged";
 
-/// Time stands still, so all deliveries are of one second.
+/// The clock does not advance, so all deliveries fall within the same second.
 pub(super) async fn node() -> Node {
     Node::of(
         crate::tests::Node::start(NodeOptions {
@@ -35,10 +35,10 @@ async fn until<T>(mut look: impl AsyncFnMut() -> Option<T>) -> T {
             }
         }
     };
-    timeout(DEADLINE, found).await.expect("it happens in time")
+    timeout(DEADLINE, found).await.expect("the condition holds in time")
 }
 
-/// All pages.
+/// Returns the attempts from all pages.
 async fn attempts(node: &Node, caller: &Caller, mut request: v1::ListAttemptsRequest) -> Vec<v1::Attempt> {
     let mut all = Vec::new();
     loop {
@@ -66,7 +66,7 @@ fn unauthorized() -> Outcome {
     Outcome::SinkDown { after: None, why }
 }
 
-/// A sink that gives an event up at its first 401.
+/// Creates a sink that dead-letters an event on its first 401 response.
 async fn strict_sink(caller: &Caller) -> v1::Sink {
     let delivery =
         Some(v1::DeliverySettings { profile: v1::DeliveryProfile::Twilio.into(), ..Default::default() });
@@ -130,7 +130,7 @@ async fn failures_are_kept_deliveries_are_sampled_and_each_event_has_a_status() 
 }
 
 #[tokio::test]
-async fn errors_become_events_but_not_those_of_delivering_an_error_event() {
+async fn errors_become_events_except_for_error_event_deliveries() {
     let node = node().await;
     let caller = node.caller("acme").await;
     caller.event_type(ERROR_TYPE).await;
@@ -146,9 +146,9 @@ async fn errors_become_events_but_not_those_of_delivering_an_error_event() {
     assert_eq!(
         codes,
         [91300, 91300, 91305, 91305],
-        "refused and given up: the event, and the events about it"
+        "the event and its error events are rejected and dead-lettered"
     );
-    // A later round of the writer has ended when this change is listed.
+    // Once this change is listed, the writer has completed another round.
     caller.event_type("later").await;
     answer(logs(&node, &caller).list_audit_records(v1::ListAuditRecordsRequest::default())).await.unwrap();
     assert_eq!(node.events.positions().borrow().high_watermark.0, 3);
@@ -193,7 +193,7 @@ async fn each_change_is_audited_once_with_its_key_and_without_secrets() {
 }
 
 #[tokio::test]
-async fn no_other_tenant_lists_reads_or_purges_the_traces_of_a_failure() {
+async fn failure_records_are_isolated_between_tenants() {
     let node = node().await;
     let owner = node.caller("acme").await;
     let subscription_id = owner.subscription(choice(&strict_sink(&owner).await, "*")).await.unwrap().id;

@@ -26,23 +26,23 @@ async fn create(keys: &Keys, role: v1::Role, account_id: &str) -> Result<CreateA
     answer(keys.clone().create_api_key(request)).await
 }
 
-/// The code of a call that every role but a publisher's may make.
+/// Returns the status code of a call that every role except publisher can make.
 async fn code(node: &Node, key: &str) -> Code {
     let mut client = EventTypeServiceClient::with_interceptor(node.channel.clone(), Bearer(key.to_owned()));
     let answered = answer(client.list_event_types(ListEventTypesRequest::default())).await;
     answered.map_or_else(|status| status.code(), |_| Code::Ok)
 }
 
-/// The status that ends a stream, behind what it still answers.
+/// Skips the remaining responses and returns the stream's final status.
 async fn end_of<T>(mut stream: Streaming<T>) -> Status {
     let end = async {
         loop {
-            if let Err(status) = stream.next().await.expect("it ends with a status") {
+            if let Err(status) = stream.next().await.expect("the stream ends with a status") {
                 return status;
             }
         }
     };
-    timeout(DEADLINE, end).await.expect("it ends in time")
+    timeout(DEADLINE, end).await.expect("the stream ends in time")
 }
 
 fn id(id: &str) -> String {
@@ -50,7 +50,7 @@ fn id(id: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_secret_is_answered_once_and_a_repeat_makes_no_second_key() {
+async fn secret_is_returned_once_and_retry_creates_no_second_key() {
     let node = Node::new().await;
     let owner = node.caller("acme").await;
     let keys = keys(&node, &owner.key);
@@ -74,7 +74,7 @@ async fn a_secret_is_answered_once_and_a_repeat_makes_no_second_key() {
 }
 
 #[tokio::test]
-async fn wrong_settings_of_a_key_name_their_field() {
+async fn invalid_key_settings_name_their_field() {
     let node = Node::new().await;
     let keys = keys(&node, &node.caller("acme").await.key);
     let past = Some(prost_types::Timestamp { seconds: 1, nanos: 0 });
@@ -113,7 +113,7 @@ async fn a_rotated_key_and_its_successor_are_both_valid_until_the_overlap_ends()
 }
 
 #[tokio::test]
-async fn a_revoked_key_is_refused_from_the_answer_on_and_its_streams_end() {
+async fn revocation_rejects_key_immediately_and_ends_its_streams() {
     let node = Node::new().await;
     let owner = node.caller("acme").await;
     owner.event_type("paid").await;
@@ -144,7 +144,7 @@ async fn a_revoked_key_is_refused_from_the_answer_on_and_its_streams_end() {
 }
 
 #[tokio::test]
-async fn no_key_has_power_over_one_with_more_rights() {
+async fn key_cannot_manage_a_more_privileged_key() {
     let node = Node::new().await;
     let owner = node.caller("acme").await;
     let operator = new_key(&node.catalog, owner.tenant.account(), Role::Operator).await;
@@ -168,7 +168,7 @@ async fn no_key_has_power_over_one_with_more_rights() {
 }
 
 #[tokio::test]
-async fn another_account_is_a_missing_one_but_for_operators() {
+async fn other_accounts_are_not_found_except_by_operators() {
     let node = Node::new().await;
     let (acme, other) = (node.caller("acme").await, node.caller("other").await);
     let (account, key) = (acme.tenant.account().to_string(), acme.tenant.key().to_string());

@@ -1,11 +1,11 @@
-//! The nodes, as an operator of a node that is alone meets them. `tests/cluster` has three.
+//! Tests the cluster service on a single node. `tests/cluster` covers three nodes.
 
 use fanfare_proto::v1::{cluster_service_client::ClusterServiceClient, *};
 
 use super::*;
 
 #[tokio::test]
-async fn what_a_node_alone_cannot_do_is_refused_with_its_reason() {
+async fn single_node_rejects_cluster_operations_with_a_reason() {
     let node = Node::new().await;
     let account = node.caller("acme").await.tenant.account();
     let operator = new_key(&node.catalog, account, fanfare_catalog::Role::Operator).await;

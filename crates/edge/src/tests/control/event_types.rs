@@ -73,7 +73,7 @@ async fn updates_of_different_fields_do_not_undo_each_other() {
 }
 
 #[tokio::test]
-async fn bad_event_types_are_refused_by_field() {
+async fn invalid_event_types_name_their_field() {
     let node = Node::new().await;
     let limits = fanfare_catalog::AccountLimits { event_types_max: 1, ..Default::default() };
     node.catalog.set_limits(limits).await.unwrap();

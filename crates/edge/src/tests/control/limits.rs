@@ -1,4 +1,4 @@
-//! Limits of accounts: an operator's, for every account and for one.
+//! Tests the account limits that operators set, both the defaults and per account.
 
 use fanfare_proto::v1::{account_service_client::AccountServiceClient, *};
 use prost_types::FieldMask;
@@ -6,7 +6,7 @@ use prost_types::FieldMask;
 use super::*;
 
 #[tokio::test]
-async fn an_operator_changes_limits_that_hold_for_the_next_object() {
+async fn changed_limits_apply_to_the_next_resource() {
     let node = Node::new().await;
     let (acme, other) = (node.caller("acme").await, node.caller("other").await);
     let operator = new_key(&node.catalog, acme.tenant.account(), fanfare_catalog::Role::Operator).await;
@@ -35,7 +35,7 @@ async fn an_operator_changes_limits_that_hold_for_the_next_object() {
         assert_eq!(told(&refused), (Code::ResourceExhausted, "SINKS_LIMIT".to_owned()));
     }
 
-    // What is named and not set goes back.
+    // A field that is in the mask but unset reverts to its default.
     assert_eq!(update(&id, sinks(None), &["sinks_max"]).await.unwrap().limits.unwrap().sinks_max, Some(1));
     assert_eq!(update("", sinks(None), &["sinks_max"]).await.unwrap().limits, Some(every));
     acme.sink(webhook("https://example.com/")).await.unwrap();
@@ -48,7 +48,7 @@ async fn an_operator_changes_limits_that_hold_for_the_next_object() {
 }
 
 #[tokio::test]
-async fn an_account_publishes_no_faster_than_its_limit_and_others_as_before() {
+async fn publish_rate_limit_affects_only_its_account() {
     let node = Node::new().await;
     let (acme, other) = (node.caller("acme").await, node.caller("other").await);
     for caller in [&acme, &other] {
@@ -71,7 +71,7 @@ async fn an_account_publishes_no_faster_than_its_limit_and_others_as_before() {
             .filter(|result| matches!(result.outcome, Some(publish_result::Outcome::Position(_))))
             .count()
     };
-    // More than a second's worth is let in at once, and made up for: here for more than a minute.
+    // A batch larger than one second's allowance is accepted, and then blocks publishing for over a minute.
     assert_eq!(publish(&acme, 0..100).await, 100);
     assert_eq!(publish(&acme, 100..101).await, 0);
     assert_eq!(publish(&other, 0..100).await + publish(&other, 100..200).await, 200);

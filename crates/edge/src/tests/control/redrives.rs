@@ -1,4 +1,4 @@
-//! Redrives and purges of dead letters, as a client sees them.
+//! Tests redriving and purging dead letters.
 
 use fanfare_proto::v1::*;
 
@@ -23,13 +23,13 @@ fn wanted(request_id: &str) -> PurgeDeadLettersRequest {
 }
 
 #[tokio::test]
-async fn purge_is_a_resource_that_a_repeat_does_not_begin_again() {
+async fn retried_purge_does_not_start_again() {
     let node = super::activity::node().await;
     let acme = node.caller("acme").await;
     let begun = purge(&acme, wanted("monday")).await.unwrap();
     assert_eq!((begun.subscription_id.as_str(), begun.kind()), (SUBSCRIPTION, RedriveKind::Purge));
     assert_eq!(begun.filter.as_ref().unwrap().reasons, ["rejected"]);
-    assert_eq!(begun.state(), RedriveState::Done, "there is no letter");
+    assert_eq!(begun.state(), RedriveState::Done, "there are no dead letters");
     assert_eq!(begun.progress, Some(RedriveProgress { withdrawn_count: 0, stayed_count: 0, percent: 100 }));
     assert_eq!(purge(&acme, wanted("monday")).await.unwrap().id, begun.id);
     assert_eq!(begun.account_id, acme.tenant.account().to_string());
@@ -44,7 +44,7 @@ async fn purge_is_a_resource_that_a_repeat_does_not_begin_again() {
     let got = answer(letters.get_redrive(GetRedriveRequest { id: begun.id.clone() })).await.unwrap();
     assert_eq!(got.redrive.as_ref(), Some(&begun));
     let cancelled = answer(letters.cancel_redrive(CancelRedriveRequest { id: begun.id.clone() })).await;
-    assert_eq!(cancelled.unwrap().redrive, Some(begun.clone()), "one that has ended stays as it is");
+    assert_eq!(cancelled.unwrap().redrive, Some(begun.clone()), "a finished purge is unchanged");
 
     let mut foreign = node.caller("other").await.dead_letters;
     for refused in [
@@ -61,12 +61,12 @@ async fn purge_is_a_resource_that_a_repeat_does_not_begin_again() {
     assert_eq!(
         Vec::from_iter(records.iter().map(requested)),
         ["cancel", "purge", "purge"],
-        "the repeat adds none"
+        "the retry adds no record"
     );
 }
 
 #[tokio::test]
-async fn redrive_of_no_subscription_or_by_a_wrong_filter_is_refused_by_its_field() {
+async fn redrive_with_unknown_subscription_or_invalid_filter_names_field() {
     let node = Node::new().await;
     let acme = node.caller("acme").await;
     let request = RedriveDeadLettersRequest {

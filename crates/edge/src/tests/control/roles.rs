@@ -1,4 +1,4 @@
-//! What each role may call: written down here by itself, not taken from the product's table.
+//! Tests which methods each role can call, against a table that is independent of the implementation.
 
 use bytes::{Buf, BufMut};
 use fanfare_catalog::Role;
@@ -12,8 +12,8 @@ use tonic::{
 
 use super::*;
 
-/// Each method and who may call it: an operator, an admin, a publisher, a reader. Deletions come behind what needs the
-/// object.
+/// The roles that can call each method: operator, admin, publisher and reader. A deletion is listed after the methods
+/// that need the resource.
 const MATRIX: &str = "
     PublisherService/Publish                    o a p -
     PublisherService/PublishBatch               o a p -
@@ -80,10 +80,10 @@ const MATRIX: &str = "
     ClusterService/UpgradeCluster               o - - -
 ";
 
-/// Objects that the requests of one role name.
+/// The resources that one role's requests refer to.
 struct Objects {
     sink: String,
-    /// Sink of the subscriptions.
+    /// The sink that the subscriptions use.
     used_sink: String,
     subscription: String,
     key: String,
@@ -113,7 +113,7 @@ impl Objects {
         Self { sink, used_sink, subscription, key, subaccount, redrive }
     }
 
-    /// A request that names one of the objects, if the method takes one that has to exist.
+    /// Returns a request that refers to one of the resources, if the method requires an existing resource.
     fn naming(&self, method: &str) -> Option<Vec<u8>> {
         let first_field = match method.split_once('/').unwrap().1 {
             "GetEventType" => "paid",
@@ -159,7 +159,7 @@ impl Objects {
         Some(first_field.to_owned().encode_to_vec())
     }
 
-    /// A request that changes something if it is let in; none for methods that change nothing.
+    /// Returns a request that changes something if it is authorized, or `None` for a read-only method.
     fn change(&self, method: &str) -> Option<Vec<u8>> {
         let Self { sink, used_sink, subscription, key, subaccount, redrive } = self;
         let (sink_id, id) = (sink.clone(), subscription.clone());
@@ -234,7 +234,7 @@ impl Objects {
             "RotateSinkSecret" => {
                 RotateSinkSecretRequest { id: sink_id, ..Default::default() }.encode_to_vec()
             }
-            // A text alone is encoded as field 1, which is the id in these requests.
+            // A bare string is encoded as field 1, which is the ID in these requests.
             "TestSink" | "DeleteSink" => sink_id.encode_to_vec(),
             "RedriveDeadLetters" | "PurgeDeadLetters" => id.encode_to_vec(),
             "CancelRedrive" => redrive.encode_to_vec(),
@@ -259,7 +259,7 @@ impl Objects {
     }
 }
 
-/// Sends and skips messages as they are.
+/// A codec that sends raw bytes and discards responses.
 #[derive(Clone, Copy, Default)]
 struct RawCodec;
 
@@ -306,7 +306,7 @@ async fn call(node: &Node, key: &str, method: &str, message: Vec<u8>) -> Result<
 }
 
 #[tokio::test]
-async fn each_role_may_call_its_methods_and_a_refused_call_changes_nothing() {
+async fn roles_can_call_only_their_methods_and_denied_calls_change_nothing() {
     let node = Node::new().await;
     let owner = node.caller("acme").await;
     owner.event_type("paid").await;
@@ -325,7 +325,7 @@ async fn each_role_may_call_its_methods_and_a_refused_call_changes_nothing() {
             assert_eq!(code != Code::PermissionDenied, is_allowed, "{cell}");
             assert!(!matches!(code, Code::Unauthenticated | Code::Unimplemented), "{cell}");
             if is_allowed {
-                // Otherwise the refused calls would prove nothing.
+                // The request must be valid, or the denied calls would prove nothing.
                 assert!(change.is_none() || answered.is_ok(), "{cell}");
             } else {
                 let after = (node.catalog.view().revision, node.events.positions().borrow().high_watermark);
@@ -336,7 +336,7 @@ async fn each_role_may_call_its_methods_and_a_refused_call_changes_nothing() {
 }
 
 #[tokio::test]
-async fn no_role_of_a_stranger_or_a_subaccount_finds_or_changes_an_object() {
+async fn other_accounts_and_subaccounts_cannot_access_resources() {
     let node = Node::new().await;
     let owner = node.caller("acme").await;
     owner.event_type("paid").await;

@@ -48,7 +48,7 @@ async fn versions_are_numbered_immutable_and_have_a_dataschema_uri() {
 }
 
 #[tokio::test]
-async fn a_version_that_breaks_the_schema_s_promise_is_refused_with_the_data_that_break() {
+async fn incompatible_version_is_rejected_with_counterexample() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let document = |max: u32| format!(r#"{{"type": "string", "maxLength": {max}}}"#);
@@ -80,14 +80,14 @@ async fn a_version_that_breaks_the_schema_s_promise_is_refused_with_the_data_tha
     let update = |schema| UpdateSchemaRequest { schema: Some(schema), update_mask: None };
     let updated = answer(caller.schemas.clone().update_schema(update(schema.clone()))).await.unwrap();
     assert_eq!(updated.schema.unwrap().compatibility(), Compatibility::None);
-    add(5).await.expect("nothing is promised any more");
+    add(5).await.expect("compatibility is no longer checked");
     let unknown =
         answer(caller.schemas.clone().update_schema(update(Schema { compatibility: 9, ..schema }))).await;
     assert_eq!(told(&unknown.unwrap_err()).1, "REQUEST_INVALID");
 }
 
 #[tokio::test]
-async fn unusable_documents_are_refused_and_not_stored() {
+async fn unusable_documents_are_rejected_and_not_stored() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let long = format!("{{\"description\": \"{}\"}}", "x".repeat(3000));
@@ -113,7 +113,7 @@ async fn unusable_documents_are_refused_and_not_stored() {
         assert_eq!(field(&status), place);
     }
     let remote = create(&caller, "Order", r#"{"$ref": "https://example.com/s.json"}"#).await.unwrap_err();
-    assert!(remote.message().contains("https://example.com/s.json"), "it is named");
+    assert!(remote.message().contains("https://example.com/s.json"), "the error names the URL");
     assert_eq!(field(&create(&caller, "a b", "{}").await.unwrap_err()), "schema.id");
     let list = answer(caller.schemas.clone().list_schemas(ListSchemasRequest::default())).await.unwrap();
     assert_eq!(list.schemas, []);

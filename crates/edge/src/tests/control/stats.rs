@@ -1,4 +1,4 @@
-//! Outcomes of events, as a client sees them.
+//! Tests subscription statistics.
 
 use fanfare_proto::v1::*;
 
@@ -13,7 +13,7 @@ async fn list(caller: &Caller, page_size: u32, page_token: &str) -> ListSubscrip
 }
 
 #[tokio::test]
-async fn a_deleted_subscription_keeps_its_account() {
+async fn deleted_subscription_keeps_its_stats() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     caller.event_type("paid").await;
@@ -48,7 +48,7 @@ async fn a_deleted_subscription_keeps_its_account() {
 }
 
 #[tokio::test]
-async fn stats_of_all_subscriptions_come_in_pages_by_id() {
+async fn subscription_stats_are_paged_by_id() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     caller.event_type("paid").await;

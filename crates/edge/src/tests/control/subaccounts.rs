@@ -1,4 +1,4 @@
-//! One subscription for the events of an account and of its subaccounts.
+//! Tests subscriptions that include events from subaccounts.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ async fn to_family(caller: &Caller) -> v1::Subscription {
     v1::Subscription { receive_events_from_subaccounts: true, ..choice(&sink, "*") }
 }
 
-/// The accounts that these deliveries name.
+/// Returns the accounts that these deliveries belong to.
 async fn accounts(node: &Node, deliveries: std::ops::Range<usize>) -> BTreeSet<AccountId> {
     let sink = node.network.sink(FAMILY);
     let delivered = timeout(DEADLINE, sink.delivered_when(|all| all.len() >= deliveries.end)).await.unwrap();
@@ -32,7 +32,7 @@ async fn accounts(node: &Node, deliveries: std::ops::Range<usize>) -> BTreeSet<A
 }
 
 #[tokio::test]
-async fn a_family_is_received_from_every_partition_live_and_from_the_log_and_nobody_else() {
+async fn parent_receives_only_its_subaccounts_events_live_and_from_log() {
     let catalog = CatalogOptions { partitions: 2, ..CatalogOptions::default() };
     let node = Node::of(crate::tests::Node::start(NodeOptions { catalog, ..NodeOptions::default() }).await);
     let mut parent = node.caller("parent").await;
@@ -73,7 +73,7 @@ async fn a_family_is_received_from_every_partition_live_and_from_the_log_and_nob
 }
 
 #[tokio::test]
-async fn a_subaccount_cannot_subscribe_to_its_family() {
+async fn subaccount_cannot_subscribe_to_parent_or_siblings() {
     let node = Node::new().await;
     let mut child = subaccount(&node, &node.caller("parent").await, "child").await;
     let wanted = to_family(&child).await;
@@ -87,7 +87,7 @@ async fn a_subaccount_cannot_subscribe_to_its_family() {
 }
 
 #[tokio::test]
-async fn subaccounts_are_limited_inherit_rates_and_have_names_within_their_family() {
+async fn subaccounts_are_limited_inherit_rates_and_have_scoped_names() {
     use fanfare_catalog::{ChangeError, OwnLimits};
     let node = super::activity::node().await;
     let (acme, other) = (node.caller("acme").await, node.caller("other").await);
@@ -103,7 +103,7 @@ async fn subaccounts_are_limited_inherit_rates_and_have_names_within_their_famil
     assert_eq!(node.catalog.view().limits_of(child.id).events_per_second_max, 5);
     assert!(matches!(create(&acme, "second").await, Err(ChangeError::Limit { limit: 1, .. })));
     for name in ["staging", "acme"] {
-        create(&other, name).await.expect("a refusal would tell of another tenant");
+        create(&other, name).await.expect("a rejection would reveal another tenant's account");
     }
     assert!(matches!(create(&other, "staging").await, Err(ChangeError::Exists { .. })));
 }

@@ -33,7 +33,7 @@ pub(super) async fn stats(caller: &Caller, id: &str) -> SubscriptionStats {
     stats
 }
 
-/// Stats once they are as expected.
+/// Waits until the statistics satisfy `expected`, and returns them.
 pub(super) async fn until(caller: &Caller, id: &str, expected: impl Fn(&SubscriptionStats) -> bool) {
     let wait = async {
         while !expected(&stats(caller, id).await) {
@@ -123,7 +123,7 @@ async fn a_subscription_starts_at_the_requested_position() {
 }
 
 #[tokio::test]
-async fn a_subscription_that_begins_anew_gets_its_events_again() {
+async fn seek_redelivers_events() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     caller.event_type("paid").await;
@@ -152,7 +152,7 @@ async fn a_subscription_that_begins_anew_gets_its_events_again() {
 }
 
 #[tokio::test]
-async fn bad_subscriptions_are_refused_by_field() {
+async fn invalid_subscriptions_name_their_field() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     caller.event_type("paid").await;
@@ -182,7 +182,7 @@ async fn bad_subscriptions_are_refused_by_field() {
 }
 
 #[tokio::test]
-async fn a_subscription_starts_at_no_offset_that_is_not_there() {
+async fn subscription_cannot_start_at_missing_offset() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     caller.event_type("paid").await;
@@ -191,7 +191,9 @@ async fn a_subscription_starts_at_no_offset_that_is_not_there() {
         let status = create(&caller, wanted(&sink, &["paid"]), Some(start)).await.unwrap_err();
         assert_eq!(told(&status).1, reason, "{status}");
     }
-    create(&caller, wanted(&sink, &["paid"]), Some(at(0, 0))).await.expect("the next event to come");
+    create(&caller, wanted(&sink, &["paid"]), Some(at(0, 0)))
+        .await
+        .expect("the next offset is a valid start");
 }
 
 fn at(partition: u32, offset: u64) -> Start {
@@ -229,7 +231,7 @@ async fn an_update_replaces_types_and_sink() {
 }
 
 #[tokio::test]
-async fn a_change_that_is_made_is_answered_by_the_subscription_though_a_partition_does_not_confirm_it() {
+async fn committed_change_is_returned_without_partition_confirmation() {
     let options = CatalogOptions { partitions: 1, ..CatalogOptions::default() };
     let node = Node::on(damaged(&[PartitionId::events(0)]).await, options).await;
     let caller = node.caller("acme").await;
@@ -243,7 +245,7 @@ async fn a_change_that_is_made_is_answered_by_the_subscription_though_a_partitio
     let got = answer(client.get_subscription(GetSubscriptionRequest { id: id.clone() })).await.unwrap();
     assert_eq!(got.subscription.unwrap(), created);
     let list = answer(client.list_subscriptions(ListSubscriptionsRequest::default())).await.unwrap();
-    assert_eq!(list.subscriptions, [created], "it is made once");
+    assert_eq!(list.subscriptions, [created], "the subscription is created once");
     let paused =
         answer(client.pause_subscription(PauseSubscriptionRequest { id: id.clone(), ..Default::default() }))
             .await
@@ -257,7 +259,7 @@ async fn a_change_that_is_made_is_answered_by_the_subscription_though_a_partitio
 }
 
 #[tokio::test]
-async fn a_version_that_is_left_out_is_the_latest_and_stays_it() {
+async fn omitted_version_is_pinned_to_latest() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let document = || r#"{"type": "object"}"#.to_owned();
@@ -296,7 +298,7 @@ async fn a_version_that_is_left_out_is_the_latest_and_stays_it() {
 }
 
 #[tokio::test]
-async fn numbers_that_would_miss_a_partition_are_refused() {
+async fn stats_fail_if_a_partition_is_unavailable() {
     let node = Node::with(CatalogOptions { partitions: 2, ..CatalogOptions::default() }).await;
     let here = node.caller("here").await;
     let elsewhere = node.caller("elsewhere").await;
@@ -362,7 +364,7 @@ async fn dead_letters_are_listed_with_their_event() {
     let data = |letter: &DeadLetter| letter.event.clone().unwrap().event.unwrap().data;
     assert!(
         data(&own[0]).is_none() && data(&full[0]).is_some(),
-        "a list is without data unless asked for it"
+        "lists omit event data unless it is requested"
     );
     let newest =
         ListDeadLettersRequest { order: DeadLetterOrder::NewestFirst.into(), ..list("", 10, String::new()) };
@@ -384,7 +386,7 @@ async fn dead_letters_are_listed_with_their_event() {
     assert_ne!(first.dead_letters[0].id, second.dead_letters[0].id);
     let elsewhere =
         answer(client.list_dead_letters(list(&created.id, 1, first.next_page_token))).await.unwrap_err();
-    assert_eq!(told(&elsewhere).1, "PAGE_TOKEN_INVALID", "a token is good for its own arguments");
+    assert_eq!(told(&elsewhere).1, "PAGE_TOKEN_INVALID", "a token is valid only for the same arguments");
     for (id, code) in [("", Code::InvalidArgument), ("0123", Code::NotFound)] {
         let status =
             answer(client.get_dead_letter(GetDeadLetterRequest { id: id.to_owned() })).await.unwrap_err();
@@ -403,7 +405,7 @@ async fn requests_that_need_a_damaged_partition_name_it() {
     let mut client = caller.subscriptions.clone();
 
     let created = create(&caller, wanted(&sink.id, &["paid"]), None).await.unwrap();
-    assert!(created.reconciling, "it is made, and not in effect");
+    assert!(created.reconciling, "the subscription exists but is not yet in effect");
     let id = created.id.clone();
     let stats = client.get_subscription_stats(GetSubscriptionStatsRequest { id });
     let stats = answer(stats).await.unwrap_err();
@@ -414,12 +416,12 @@ async fn requests_that_need_a_damaged_partition_name_it() {
         let place = refused.get_details_error_info().unwrap().metadata;
         assert_eq!(place["partition"], partition.to_string());
         assert_eq!((place["first_offset"].as_str(), place["end_offset"].as_str()), ("0", "1"));
-        assert!(!refused.message().contains("/data"), "tenants are told of files: {refused}");
+        assert!(!refused.message().contains("/data"), "the error reveals a file path: {refused}");
     }
 }
 
 #[tokio::test]
-async fn a_request_with_an_id_is_carried_out_once() {
+async fn request_id_makes_changes_idempotent() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     caller.event_type("paid").await;
@@ -452,7 +454,7 @@ async fn a_request_with_an_id_is_carried_out_once() {
     answer(client.resume_subscription(resume)).await.unwrap();
     let repeat =
         answer(client.pause_subscription(pause(&first.etag, "p"))).await.unwrap().subscription.unwrap();
-    assert!(paused.paused && !repeat.paused, "a late repeat does not pause again");
+    assert!(paused.paused && !repeat.paused, "a late retry does not pause again");
     let stale = answer(client.pause_subscription(pause(&first.etag, ""))).await.unwrap_err();
     assert_eq!(told(&stale).1, "ETAG_MISMATCH");
     let delete = |etag: &str| DeleteSubscriptionRequest { id: first.id.clone(), etag: etag.to_owned() };

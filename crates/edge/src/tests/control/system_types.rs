@@ -1,4 +1,4 @@
-//! Types that all accounts share, and types for some kinds of sinks.
+//! Tests system event types and event types that are restricted to certain sink kinds.
 
 use super::*;
 
@@ -12,7 +12,7 @@ async fn delete(caller: &Caller) -> Result<(), Status> {
     answer(caller.event_types.clone().delete_event_type(request)).await.map(drop)
 }
 
-/// Gives the subscriptions that the version touches.
+/// Adds a schema version and returns the affected subscriptions.
 async fn add_version(caller: &Caller) -> Result<Vec<String>, Status> {
     let request = v1::CreateSchemaVersionRequest {
         schema_id: "Paid".to_owned(),
@@ -31,7 +31,7 @@ async fn publish(node: &Node, caller: &Caller) -> Result<(), Status> {
 }
 
 #[tokio::test]
-async fn every_account_uses_a_system_type_and_only_its_operator_changes_it() {
+async fn system_type_is_shared_and_only_operator_can_change_it() {
     let node = Node::new().await;
     let (admin, earlier) = (node.caller("first").await, node.caller("earlier").await);
     earlier.event_type("paid").await;
@@ -48,7 +48,7 @@ async fn every_account_uses_a_system_type_and_only_its_operator_changes_it() {
 
     let later = node.caller("later").await;
     assert_eq!(told(&publish(&node, &later).await.unwrap_err()).1, "SCHEMA_VIOLATION");
-    publish(&node, &earlier).await.expect("its own type has no schema");
+    publish(&node, &earlier).await.expect("the account's own type has no schema");
     for other in [&admin, &later] {
         assert_eq!(delete(other).await.unwrap_err().code(), Code::PermissionDenied);
         assert_eq!(add_version(other).await.unwrap_err().code(), Code::PermissionDenied);
@@ -69,7 +69,7 @@ async fn every_account_uses_a_system_type_and_only_its_operator_changes_it() {
 }
 
 #[tokio::test]
-async fn a_type_is_named_only_for_its_kinds_of_sinks() {
+async fn restricted_type_requires_matching_sink_kind() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let only = |kind: &str| v1::EventType {

@@ -3,7 +3,7 @@ use fanfare_proto::v1::*;
 use super::*;
 
 #[tokio::test]
-async fn control_calls_without_a_live_key_are_unauthenticated() {
+async fn control_calls_without_valid_key_are_unauthenticated() {
     let node = Node::new().await;
     let mut client = EventTypeServiceClient::new(node.channel.clone());
     let status = answer(client.list_event_types(ListEventTypesRequest::default())).await.unwrap_err();
@@ -95,7 +95,7 @@ async fn an_account_neither_sees_nor_changes_objects_of_another() {
     }
     let request = CreateSubscriptionRequest { subscription: Some(subscription), ..Default::default() };
     let stolen = answer(subscriptions.create_subscription(request)).await.unwrap_err();
-    assert_eq!(field(&stolen), "subscription.sink_id", "another account's sink is no sink");
+    assert_eq!(field(&stolen), "subscription.sink_id", "another account's sink cannot be used");
     let request = GetSubscriptionRequest { id };
     let kept =
         answer(acme.subscriptions.clone().get_subscription(request)).await.unwrap().subscription.unwrap();
@@ -103,7 +103,7 @@ async fn an_account_neither_sees_nor_changes_objects_of_another() {
 }
 
 #[tokio::test]
-async fn changes_beyond_the_limit_of_an_account_are_refused_with_the_time_to_retry() {
+async fn changes_beyond_rate_limit_are_rejected_with_retry_delay() {
     let change_limits = ChangeLimits { per_second: 1, burst: 3, running_max: 8 };
     let options = NodeOptions { change_limits, ..NodeOptions::default() };
     let node = Node::of(super::super::Node::start(options).await);
@@ -114,9 +114,9 @@ async fn changes_beyond_the_limit_of_an_account_are_refused_with_the_time_to_ret
     let request = DeleteEventTypeRequest { name: "one".to_owned(), ..Default::default() };
     let refused = answer(busy.event_types.clone().delete_event_type(request)).await.unwrap_err();
     assert_eq!(told(&refused), (Code::ResourceExhausted, "OVERLOADED".to_owned()));
-    let retry = refused.get_details_retry_info().and_then(|info| info.retry_delay).expect("a time to retry");
+    let retry = refused.get_details_retry_info().and_then(|info| info.retry_delay).expect("a retry delay");
     assert!(!retry.is_zero() && retry <= Duration::from_secs(1), "{retry:?}");
     other.event_type("one").await;
     let read = answer(busy.event_types.clone().list_event_types(ListEventTypesRequest::default())).await;
-    assert_eq!(read.unwrap().event_types.len(), 3, "reading is no change");
+    assert_eq!(read.unwrap().event_types.len(), 3, "reads do not count as changes");
 }
