@@ -79,7 +79,7 @@ impl StartReport {
                 tracing::info!(index, replayed = self.entries_replayed, "catalog open");
             }
             ViewStart::Rebuilt { reason } => {
-                tracing::info!(%reason, replayed = self.entries_replayed, "catalog open, its view is built again");
+                tracing::info!(%reason, replayed = self.entries_replayed, "catalog open, view rebuilt from the log");
             }
         }
     }
@@ -368,7 +368,7 @@ async fn open_group(
             Ok(Ok(_)) => time::sleep(RETRY).await,
             Err(_) if is_alone => return Err(OpenError::NoLeader { waited_s: LEADER_WAIT.as_secs() }),
             Err(_) => tracing::warn!(
-                "the catalog has no leader: a majority of the cluster's nodes is needed; waiting for them"
+                "the catalog has no leader: waiting for a majority of the cluster's nodes"
             ),
         }
     }
@@ -377,7 +377,7 @@ async fn open_group(
 fn failure_of(group: &Group<Machine>) -> String {
     match group.failure() {
         Some(failure) => format!("{failure}; {}", failure.remedy()),
-        None => "the node's log names the cause".to_owned(),
+        None => "see the node's log for the cause".to_owned(),
     }
 }
 

@@ -142,7 +142,7 @@ async fn carry_out(
     let Role::Leader { term } = *group.role().borrow() else { return Err(ChangeError::Unavailable) };
     // A command that this program cannot read would end the group on every node.
     let refused = |error: &(dyn std::error::Error + 'static)| {
-        tracing::error!(error, "refused a change of another node that cannot be read");
+        tracing::error!(error, "rejected an unreadable catalog change from another node");
         ChangeError::Unavailable
     };
     let decrypted = keys.decrypt(&encoded).map_err(|error| refused(&error))?;

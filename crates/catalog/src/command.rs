@@ -310,7 +310,7 @@ pub(crate) struct CreatedSubscription {
 pub(crate) enum CommandError {
     #[error("requires format version {version}, but this binary supports only up to {FORMAT_VERSION}")]
     Newer { version: u32 },
-    #[error("is of the unknown kind {kind}")]
+    #[error("has unknown kind {kind}")]
     UnknownKind { kind: u8 },
     #[error("is malformed: {0}")]
     Malformed(String),

@@ -37,10 +37,10 @@ struct EncryptionKey {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncryptionKeysError {
     #[error(
-        "line {line} is no key: give base64 of {KEY_BYTES} random bytes, as `openssl rand -base64 {KEY_BYTES}` prints it"
+        "line {line} is not a valid key: expected {KEY_BYTES} bytes in base64. Generate one with `openssl rand -base64 {KEY_BYTES}`"
     )]
     Malformed { line: usize },
-    #[error("holds no key")]
+    #[error("contains no key")]
     Empty,
 }
 
@@ -49,7 +49,7 @@ pub enum EncryptionKeysError {
 pub enum DecryptionError {
     #[error("is encrypted with key {id}, which this node does not have")]
     UnknownKey { id: String },
-    #[error("is encrypted, and damaged")]
+    #[error("is corrupt and cannot be decrypted")]
     Damaged,
 }
 

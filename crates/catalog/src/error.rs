@@ -11,7 +11,7 @@ use crate::ViewStoreError;
 pub enum ChangeError {
     #[error("{kind} {name} does not exist")]
     NotFound { kind: ObjectKind, name: String },
-    #[error("{kind} {name} exists already")]
+    #[error("{kind} {name} already exists")]
     Exists { kind: ObjectKind, name: String },
     /// Another sink or subscription in the account has this name.
     #[error("another {kind} is already named {name}")]
@@ -20,10 +20,10 @@ pub enum ChangeError {
     #[error("{field}: {problem}")]
     Invalid { field: String, problem: String },
     /// `revision` is the stored one.
-    #[error("{kind} {name} was changed by somebody else: read it again")]
+    #[error("{kind} {name} was modified by another request: read it again and retry")]
     Stale { kind: ObjectKind, name: String, revision: u64 },
     /// The id stands for a request with other arguments.
-    #[error("request_id {id} was used for another request: choose a new one")]
+    #[error("request_id {id} was already used for a different request: use a new ID")]
     RequestReused { id: String },
     #[error("{kind} {name} is used by {by}")]
     InUse { kind: ObjectKind, name: String, by: String },
@@ -32,13 +32,13 @@ pub enum ChangeError {
     LastOperatorKey { id: KeyId },
     /// Somebody has to lead.
     #[error(
-        "node {broker} is the last that is not drained, and somebody has to lead: undrain another node first"
+        "node {broker} is the last undrained node, and at least one must remain to lead partitions: undrain another node first"
     )]
     LastUndrained { broker: BrokerId },
     #[error("the account has reached its limit of {limit} {}", .kind.plural())]
     Limit { kind: ObjectKind, limit: u64 },
     /// Not made: a retry is safe.
-    #[error("the catalog has no leader here")]
+    #[error("the catalog has no leader that this node can reach")]
     Unavailable,
     /// Made or not: read before a retry.
     #[error("the outcome is unknown")]
@@ -76,7 +76,7 @@ impl ObjectKind {
             Self::EventType => "event type",
             Self::Schema => "schema",
             Self::SchemaDocument => "schema document",
-            Self::SchemaVersion => "version of a schema",
+            Self::SchemaVersion => "schema version",
             Self::Sink => "sink",
             Self::Subscription => "subscription",
         }
@@ -91,7 +91,7 @@ impl ObjectKind {
             Self::EventType => "event types",
             Self::Schema => "schemas",
             Self::SchemaDocument => "bytes of schema documents",
-            Self::SchemaVersion => "versions of a schema",
+            Self::SchemaVersion => "versions per schema",
             Self::Sink => "sinks",
             Self::Subscription => "subscriptions",
         }
@@ -111,11 +111,11 @@ pub enum OpenError {
     Group(#[source] fanfare_raft::OpenError),
     #[error("open the catalog's log")]
     Log(#[source] fanfare_log::OpenError),
-    #[error("encrypt the catalog's files anew")]
+    #[error("re-encrypt the catalog's files")]
     Reencryption(#[source] io::Error),
     /// The group failed while it started. `reason` names the entry and the remedy; empty if the disk failed, which is
     /// in the node's log.
-    #[error("open the catalog: its group failed: {reason}")]
+    #[error("open the catalog: its Raft group failed: {reason}")]
     Failed { reason: String },
     #[error("open the catalog: no leader within {waited_s} s")]
     NoLeader { waited_s: u64 },

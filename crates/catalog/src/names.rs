@@ -59,10 +59,10 @@ pub(crate) fn check_unique_name<'a>(
 /// Accepts any text that prints on one line and cannot be mistaken for an ID.
 pub(crate) fn check_account_name(field: &str, name: &str) -> Result<(), ChangeError> {
     if name.is_empty() || name.len() > ACCOUNT_NAME_BYTES_MAX {
-        return Err(ChangeError::invalid(field, format!("must have 1 to {ACCOUNT_NAME_BYTES_MAX} bytes")));
+        return Err(ChangeError::invalid(field, format!("must be 1 to {ACCOUNT_NAME_BYTES_MAX} bytes long")));
     }
     if name.trim() != name || name.chars().any(char::is_control) {
-        let problem = "must not begin or end with a space, nor hold control characters";
+        let problem = "must not start or end with whitespace, or contain control characters";
         return Err(ChangeError::invalid(field, problem));
     }
     if looks_like_id(name) {
@@ -77,7 +77,7 @@ pub(crate) fn check_description(field: &str, text: &str) -> Result<(), ChangeErr
 
 pub(crate) fn check_bytes(field: &str, text: &str, bytes_max: usize) -> Result<(), ChangeError> {
     if text.len() > bytes_max {
-        let problem = format!("has {} bytes; at most {bytes_max} are kept", text.len());
+        let problem = format!("is {} bytes long, but the limit is {bytes_max} bytes", text.len());
         return Err(ChangeError::invalid(field, problem));
     }
     Ok(())
@@ -89,7 +89,7 @@ fn check(field: &str, name: &str, bytes_max: usize, punctuation: &str) -> Result
     }
     match name.chars().find(|&letter| !letter.is_ascii_alphanumeric() && !punctuation.contains(letter)) {
         Some(letter) => {
-            let problem = format!("must not hold {letter:?}: use letters, digits and any of {punctuation}");
+            let problem = format!("must not contain {letter:?}: use letters, digits and any of {punctuation}");
             Err(ChangeError::invalid(field, problem))
         }
         None => Ok(()),

@@ -31,7 +31,7 @@ impl RequestId {
         if !id.is_empty() && id.len() <= ID_BYTES_MAX && id.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Ok(());
         }
-        let problem = format!("is not 1 to {ID_BYTES_MAX} visible ASCII characters");
+        let problem = format!("must be 1 to {ID_BYTES_MAX} visible ASCII characters");
         Err(ChangeError::invalid("request_id", problem))
     }
 }

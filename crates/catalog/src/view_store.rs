@@ -46,9 +46,9 @@ pub(crate) enum Operation {
 /// The view's store cannot be read or written.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ViewStoreError {
-    #[error("the store's engine failed")]
+    #[error("the storage engine failed")]
     Engine(#[source] Arc<dyn Error + Send + Sync>),
-    #[error("the store's engine panicked")]
+    #[error("the storage engine panicked")]
     EnginePanicked,
     /// `key` is in hexadecimal.
     #[error("the record at {key} is unreadable")]
@@ -63,11 +63,11 @@ pub enum ViewStoreError {
         #[source]
         source: DecryptionError,
     },
-    #[error("the key {key} is no object's")]
+    #[error("the key {key} does not identify a catalog object")]
     UnknownKey { key: String },
     #[error("the record at {key} belongs to no account")]
     NoAccount { key: String },
-    #[error("the store's records do not have the digest of its header")]
+    #[error("the store's records do not match the digest in its header")]
     Digest,
     /// The store's position cannot be compared with the log.
     #[error("the log cannot be read at the store's position")]

@@ -41,7 +41,7 @@ impl Control {
     pub async fn delete_account(&self, tenant: Tenant, id: &str) -> Result<(), ControlError> {
         let id = self.account_id(tenant, "id", id)?;
         if id == tenant.account() {
-            let problem = "is the account of the key that asks: use a key of another one";
+            let problem = "is the caller's own account: use a key from another account to delete it";
             return Err(FieldViolation::new("id", problem).into());
         }
         Ok(self.catalog.by(tenant).delete_account(id).await?)

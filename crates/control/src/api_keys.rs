@@ -48,7 +48,7 @@ impl Control {
         let ApiKeySettings { description, role, expires, signs_webhooks } = settings;
         check_role(tenant, role)?;
         if expires.is_some_and(|expires| expires <= self.now()) && !self.catalog.is_repeat() {
-            return Err(FieldViolation::new("api_key.expire_time", "is past").into());
+            return Err(FieldViolation::new("api_key.expire_time", "must be in the future").into());
         }
         let mut new = NewKey::generate(&**self.environment.random(), role);
         (new.description, new.expires, new.signs_webhooks) = (description, expires, signs_webhooks);
@@ -97,7 +97,7 @@ impl Control {
     ) -> Result<CreatedApiKey, ControlError> {
         let overlap_ms = overlap_ms.unwrap_or(OVERLAP_DEFAULT_MS);
         if overlap_ms > OVERLAP_MAX_MS {
-            return Err(FieldViolation::new("expire_after", "is more than 30 days").into());
+            return Err(FieldViolation::new("expire_after", "must be at most 30 days").into());
         }
         let stored = self.api_key(tenant, id)?;
         check_role(tenant, stored.role)?;

@@ -98,7 +98,7 @@ pub(crate) fn check_name(field: &'static str, name: &str) -> Result<(), FieldVio
     if name.len() <= NAME_BYTES_MAX {
         return Ok(());
     }
-    let problem = format!("has {} bytes; names and ids have at most {NAME_BYTES_MAX}", name.len());
+    let problem = format!("is {} bytes long, but names and IDs are limited to {NAME_BYTES_MAX} bytes", name.len());
     Err(FieldViolation::new(field, problem))
 }
 
@@ -156,7 +156,7 @@ pub(crate) fn parse_id<I: FromStr<Err: Display>>(
     if text.is_empty() {
         return Err(FieldViolation::required(field));
     }
-    text.parse().map_err(|error| FieldViolation::new(field, format!("is not an id: {error}")))
+    text.parse().map_err(|error| FieldViolation::new(field, format!("is not a valid ID: {error}")))
 }
 
 #[cfg(test)]

@@ -69,18 +69,18 @@ impl Control {
 impl DeadLetterFilterSettings {
     pub(crate) fn parse(&self) -> Result<DeadLetterFilter, FieldViolation> {
         if self.ids.len() > DeadLetterFilter::IDS_MAX {
-            let problem = format!("names {} ids, at most {}", self.ids.len(), DeadLetterFilter::IDS_MAX);
+            let problem = format!("contains {} IDs, but the limit is {}", self.ids.len(), DeadLetterFilter::IDS_MAX);
             return Err(FieldViolation::new("filter.ids", problem));
         }
         let ids = self.ids.iter().enumerate().map(|(index, id)| {
             let number = u128::from_str_radix(id, 16).ok().filter(|_| id.len() == 32);
             number.ok_or_else(|| {
-                FieldViolation::new(format!("filter.ids[{index}]"), "is no id of a dead letter")
+                FieldViolation::new(format!("filter.ids[{index}]"), "is not a valid dead letter ID")
             })
         });
         let reasons = self.reasons.iter().enumerate().map(|(index, name)| {
             let reason = (0..=u8::MAX).filter_map(Reason::from_number).find(|reason| reason.name() == name);
-            let problem = || "is no reason: `fanfare deadletter list` shows the reasons of the letters";
+            let problem = || "is not a valid reason: list the dead letters to see their reasons";
             reason.ok_or_else(|| FieldViolation::new(format!("filter.reasons[{index}]"), problem()))
         });
         Ok(DeadLetterFilter {

@@ -13,20 +13,20 @@ pub enum ControlError {
     #[error(transparent)]
     Field(#[from] FieldViolation),
     /// The account of the tenant does not exist any more.
-    #[error("the account does not exist any more")]
+    #[error("the account has been deleted")]
     AccountGone,
     /// A key that may not be made, renewed or ended by this tenant's.
-    #[error("a key of role {} may not make, rotate or revoke one of role {}", .own.name(), .wanted.name())]
+    #[error("a key with role {} cannot create, rotate or revoke a key with role {}", .own.name(), .wanted.name())]
     RoleExceeded { own: Role, wanted: Role },
     #[error(
-        "system types and their schemas are shared by all accounts: change them with an operator's key of the account that owns them"
+        "system types and their schemas are shared by all accounts: to change them, use an operator key from the account that owns them"
     )]
     SystemType,
     /// A change that the catalog did not make, or an object that it does not have.
     #[error(transparent)]
     Catalog(#[from] ChangeError),
     /// An object that the caller did not read as it is.
-    #[error("{kind} {name} was changed by somebody else: read it again")]
+    #[error("{kind} {name} was modified by another request: read it again and retry")]
     EtagMismatch { kind: ObjectKind, name: String, current: String },
     /// A document that is not a usable schema.
     #[error(transparent)]
@@ -36,13 +36,13 @@ pub enum ControlError {
     /// A sink that could never deliver. The field is relative to the sink.
     #[error(transparent)]
     Sink(#[from] ConfigError),
-    #[error("the sink did not take the test event ({why})")]
+    #[error("the sink did not accept the test event ({why})")]
     SinkTest { why: Failure },
-    #[error("no dead letter {id:?} is kept")]
+    #[error("dead letter {id:?} does not exist or has expired")]
     DeadLetterUnknown { id: String },
-    #[error("no redrive {id} is kept")]
+    #[error("redrive {id} does not exist or has expired")]
     RedriveUnknown { id: RedriveId },
-    #[error("a redrive or purge of subscription {subscription} runs, or too many of the account do")]
+    #[error("a redrive or purge is already running for subscription {subscription}, or the account has too many running: wait for one to finish, or cancel it")]
     RedriveRefused { subscription: SubscriptionId },
     /// An answer that needs a partition of another node.
     #[error("{0}: retry")]
@@ -89,7 +89,7 @@ impl FieldViolation {
 impl std::fmt::Display for Unreadable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::OutcomesUnknown => "what became of its events cannot be told",
+            Self::OutcomesUnknown => "delivery outcomes cannot be determined",
             Self::RecordsUnreadable => "some records cannot be read",
             Self::DeadLettersUnreadable => "some dead letters cannot be read",
         })

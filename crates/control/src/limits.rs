@@ -51,7 +51,7 @@ impl Control {
         let limits = change(if account.is_some() { stored.own } else { stored.limits.into() })?;
         if limits.retained_bytes_max.is_some_and(|bytes| bytes < RETAINED_BYTES_MIN) {
             let problem =
-                format!("is below {RETAINED_BYTES_MIN} (128 MiB): raise it, or limit the bytes per second");
+                format!("must be at least {RETAINED_BYTES_MIN} (128 MiB): to restrict the account further, limit its bytes per second");
             return Err(FieldViolation::new("limits.retained_bytes_max", problem).into());
         }
         match account {

@@ -120,7 +120,7 @@ impl Control {
     ) -> Result<Arc<Sink>, ControlError> {
         let overlap_ms = overlap_ms.unwrap_or(OVERLAP_DEFAULT_MS);
         if overlap_ms > OVERLAP_MAX_MS {
-            return Err(FieldViolation::new("expire_after", "is more than 30 days").into());
+            return Err(FieldViolation::new("expire_after", "must be at most 30 days").into());
         }
         let etag = if self.catalog.is_repeat() { "" } else { etag };
         let overlap_ends = (overlap_ms > 0)

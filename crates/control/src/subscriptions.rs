@@ -114,7 +114,7 @@ impl Control {
     ) -> Result<(), ControlError> {
         if matches!(start, StartAt::Time(time) if time.0 > self.environment.clock().unix_ms() + CLOCK_SKEW_MS)
         {
-            let problem = "is in the future, and the subscription would begin at once: give latest, or pause it until then";
+            let problem = "must not be in the future: start at latest, or pause the subscription until that time";
             return Err(FieldViolation::new("start.time", problem).into());
         }
         let StartAt::Offsets(offsets) = start else { return Ok(()) };
@@ -125,7 +125,7 @@ impl Control {
         let own = &account.account.shard.partitions;
         for index in offsets.keys() {
             if !reads_all && !own.contains(index) {
-                let problem = format!("names partition {index}, and the account's events are in {own:?}");
+                let problem = format!("includes partition {index}, but the account's events are in partitions {own:?}");
                 return Err(FieldViolation::new("start.positions", problem).into());
             }
             let partition = self.directory().recovered(PartitionId::events(*index)).await?;
@@ -287,14 +287,14 @@ fn check_wildcards(
         let reason = if *status == EventTypeStatus::Restricted && held().is_none() {
             "restricted"
         } else if !chosen.is_for(kind) && held().is_none_or(|held| held.sink != new.sink) {
-            "not for this kind of sink"
+            "not allowed for this kind of sink"
         } else {
             continue;
         };
         let mut selectors = new.types.iter().take(NewSubscription::TYPES_MAX);
         if let Some(index) = selectors.position(|one| one.prefix().is_some() && one.chooses(name)) {
             let problem =
-                format!("includes {name}, which is {reason}: choose a longer prefix, or name the types");
+                format!("includes {name}, which is {reason}: use a longer prefix, or list the event types individually");
             return Err(FieldViolation::new(format!("subscription.selectors[{index}].type"), problem));
         }
     }

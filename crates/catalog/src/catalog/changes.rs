@@ -310,7 +310,7 @@ impl Catalog {
 
 fn check_document(document: &str, bytes_max: u64) -> Result<(), ChangeError> {
     if document.len() as u64 > bytes_max {
-        let problem = format!("has {} bytes; a schema may have {bytes_max}", document.len());
+        let problem = format!("is {} bytes long, but the limit for a schema is {bytes_max} bytes", document.len());
         return Err(ChangeError::invalid("document", problem));
     }
     Ok(())

@@ -27,7 +27,7 @@ pub(super) async fn reencrypt(host: &Host, log: &Log, keys: &EncryptionKeys) -> 
     let Some(commands) = scanning.await else { return Ok(()) };
     let compaction = Compaction::prepare(host, GroupId::Catalog, log).await;
     if commands.have_current_key && compaction.as_ref().is_none_or(|found| keys.is_current(found.state())) {
-        tracing::info!("the catalog's files need no key but the first");
+        tracing::info!("the catalog's files need only the first encryption key");
         return Ok(());
     }
     if let Some(compaction) = compaction {
@@ -35,12 +35,12 @@ pub(super) async fn reencrypt(host: &Host, log: &Log, keys: &EncryptionKeys) -> 
         // A program that stopped at a command of a newer one leaves a state that lacks that command.
         let is_whole = State::decode(&text).is_ok_and(|state| state.applied_index() >= commands.last_index);
         if is_whole && compaction.run(keys.encrypt(text)).await? {
-            tracing::info!("the catalog's files were written anew, and need no key but the first");
+            tracing::info!("the catalog's files were re-encrypted and now need only the first encryption key");
             return Ok(());
         }
     }
     tracing::warn!(
-        "the catalog's files hold text in clear or under an earlier key; drain this node and restart it to have them written anew"
+        "the catalog's files contain data that is unencrypted or encrypted with an old key; drain and restart this node to re-encrypt them"
     );
     Ok(())
 }

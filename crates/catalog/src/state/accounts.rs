@@ -46,7 +46,7 @@ pub(super) fn delete(draft: &mut Draft<'_>, id: AccountId) -> Result<Object, Cha
         return in_use(format!("the operator key {}: revoke it first", key.id));
     }
     if view.system.owner == Some(id) {
-        return in_use("every account, for its system types: delete those first".to_owned());
+        return in_use("all accounts, because it owns the system types: delete those first".to_owned());
     }
     let keys = Arc::make_mut(&mut draft.view.keys);
     keys.retain(|_, owner| *owner != id);
@@ -63,7 +63,7 @@ fn check(draft: &Draft<'_>, new: &NewAccount) -> Result<(), ChangeError> {
     if let Some(parent) = new.parent
         && draft.account(parent)?.account.parent.is_some()
     {
-        let problem = format!("is itself a subaccount: give the account that {parent} belongs to");
+        let problem = format!("is itself a subaccount: use the parent account of {parent} instead");
         return Err(ChangeError::invalid("account.parent_id", problem));
     }
     if new.partitions == 0 {

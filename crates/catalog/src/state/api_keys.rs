@@ -20,7 +20,7 @@ impl Draft<'_> {
         if key.signing_secret.is_some()
             && let Some(other) = signing_key(self.account(account)?).filter(|other| other.is_live(self.now))
         {
-            let problem = format!("is set of key {} already: rotate that one instead", other.id);
+            let problem = format!("is already set on key {}: rotate that key instead", other.id);
             return Err(ChangeError::invalid("api_key.signs_webhooks", problem));
         }
         let created = self.put_key(account, key)?;
@@ -37,11 +37,11 @@ impl Draft<'_> {
     ) -> Result<Object, ChangeError> {
         let old = self.key_to_change(account, id)?;
         if let Some(successor) = old.successor {
-            let problem = format!("was rotated before: rotate its successor {successor} instead");
+            let problem = format!("has already been rotated: rotate its successor {successor} instead");
             return Err(ChangeError::invalid("id", problem));
         }
         if !old.is_live(self.now) {
-            return Err(ChangeError::invalid("id", "has ended: create a new key instead"));
+            return Err(ChangeError::invalid("id", "has expired or been revoked: create a new key instead"));
         }
         self.check_key(&successor)?;
         self.check_live_keys(account)?;

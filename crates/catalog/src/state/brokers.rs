@@ -35,7 +35,7 @@ impl ClusterDraft<'_> {
         let id = match new.founder {
             Some(founder) if (1..=FOUNDERS_MAX).contains(&founder.0) => founder,
             Some(founder) => {
-                let problem = format!("is {founder}; founders are 1 to {FOUNDERS_MAX}");
+                let problem = format!("is {founder}, but initial members are numbered 1 to {FOUNDERS_MAX}");
                 return Err(ChangeError::invalid("broker.founder", problem));
             }
             // The index could become a founder's id: a later one cannot.
@@ -58,7 +58,7 @@ impl ClusterDraft<'_> {
             return Err(ChangeError::NotFound { kind: ObjectKind::Broker, name: old.to_string() });
         }
         if let Some(other) = brokers.values().find(|broker| broker.id != old && broker.address == address) {
-            return Err(ChangeError::invalid("address", format!("is that of node {}", other.id)));
+            return Err(ChangeError::invalid("address", format!("is already used by node {}", other.id)));
         }
         if self.index <= FOUNDERS_MAX {
             return Err(ChangeError::Unavailable);

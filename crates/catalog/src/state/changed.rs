@@ -68,7 +68,7 @@ impl Changed {
 impl Object {
     /// The change is applied, so the proposer has to read what it did.
     fn unexpected(&self) -> ChangeError {
-        tracing::error!(object = ?self, "a command was answered with an object of another kind");
+        tracing::error!(object = ?self, "catalog command returned an unexpected kind of object");
         ChangeError::Unknown
     }
 }

@@ -13,7 +13,7 @@ const VERSION: u32 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DocumentError {
-    #[error("the catalog's state was written by a newer program")]
+    #[error("the catalog's state was written by a newer version of Fanfare")]
     Newer,
     #[error("the catalog's state is malformed")]
     Malformed,

@@ -101,12 +101,12 @@ fn check(view: &AccountView, new: &NewEventType) -> Result<(), ChangeError> {
     names::check_description("event_type.description", &new.description)?;
     if let Some(owner) = view.system.owner.filter(|owner| new.is_system && *owner != view.account.id) {
         let problem =
-            format!("is for account {owner}, which has the other system types: use a key of that one");
+            format!("can be set only by account {owner}, which owns the existing system types: use a key from that account");
         return Err(ChangeError::invalid("event_type.system", problem));
     }
     match &new.schema {
         Some(schema) if !view.schemas.contains_key(schema) => {
-            let problem = format!("schema {schema:?} does not exist: create it first, or name none");
+            let problem = format!("schema {schema:?} does not exist: create it first, or omit this field");
             Err(ChangeError::invalid("event_type.schema_id", problem))
         }
         Some(_) | None => Ok(()),
@@ -145,7 +145,7 @@ fn check_unpinned(all: &View, view: &AccountView, event_type: &EventType) -> Res
         if let Some(version) = pin.and_then(|one| one.schema_version) {
             let name = event_type.schema.clone().unwrap_or_default();
             let by =
-                format!("subscription {}, which wants {} in version {version}", user.id, event_type.name);
+                format!("subscription {}, which selects {} at version {version}", user.id, event_type.name);
             return Err(ChangeError::InUse { kind: ObjectKind::Schema, name, by });
         }
     }

@@ -43,7 +43,7 @@ impl Draft<'_> {
         let old = find(self.account(account)?, id)?;
         check_revision(KIND, &id.to_string(), expected_revision, old.revision)?;
         if old.config.kind != spec.config.kind {
-            let problem = format!("is a {} and stays one: create another sink instead", old.config.kind);
+            let problem = format!("cannot be changed from {}: create a new sink instead", old.config.kind);
             return Err(ChangeError::invalid("sink.kind", problem));
         }
         check(self.account(account)?, id, &spec)?;

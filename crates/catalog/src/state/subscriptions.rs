@@ -152,7 +152,7 @@ fn earlier_sinks(
     earlier.retain(|one| spec.drains_old_sink && view.sinks.contains_key(&one.sink));
     if earlier.len() > EARLIER_SINKS_MAX {
         let problem = format!(
-            "was given {EARLIER_SINKS_MAX} times in a row: delete an earlier sink, or repoint once without it"
+            "has already been used for {EARLIER_SINKS_MAX} consecutive sink changes: delete an earlier sink, or change the sink without this option"
         );
         return Err(ChangeError::invalid("drain_old_sink", problem));
     }
@@ -174,13 +174,13 @@ fn check(
     if spec.includes_subaccounts && view.account.parent.is_some() {
         return Err(ChangeError::invalid(
             SUBACCOUNTS,
-            "is not for a subaccount, which has none: leave it out",
+            "cannot be set in a subaccount, because subaccounts cannot be nested",
         ));
     }
     if stored.is_some_and(|stored| stored.includes_subaccounts != spec.includes_subaccounts) {
         return Err(ChangeError::invalid(
             SUBACCOUNTS,
-            "stays as it was created: create another subscription",
+            "cannot be changed: create a new subscription instead",
         ));
     }
     let others =
@@ -193,13 +193,13 @@ fn check(
         return Err(ChangeError::invalid("subscription.sink_id", problem));
     };
     if spec.types.is_empty() || spec.types.len() > TYPES_MAX {
-        let problem = format!("has {} event types: name 1 to {TYPES_MAX}", spec.types.len());
+        let problem = format!("has {} event types, but must have 1 to {TYPES_MAX}", spec.types.len());
         return Err(ChangeError::invalid("subscription.selectors", problem));
     }
     let mut named = BTreeSet::new();
     for (index, one) in spec.types.iter().enumerate() {
         if !named.insert(one.event_type.as_str()) {
-            let problem = format!("{} is named twice: name it once", one.event_type);
+            let problem = format!("{} is listed more than once", one.event_type);
             return Err(ChangeError::invalid(format!("subscription.selectors[{index}].type"), problem));
         }
         let held = held.iter().any(|held| held.event_type == one.event_type);
@@ -221,7 +221,7 @@ fn check_sink_kind(
         return Ok(());
     };
     let kinds = Vec::from_iter(unfit.sink_kinds.iter().map(String::as_str)).join(" or ");
-    let problem = format!("{} is not for a {kind} sink: choose a {kinds} sink", one.event_type);
+    let problem = format!("{} cannot be delivered to a {kind} sink: use a {kinds} sink", one.event_type);
     Err(ChangeError::invalid(format!("subscription.selectors[{index}].type"), problem))
 }
 
@@ -232,7 +232,7 @@ fn check_type(view: &AccountView, index: usize, one: &SubscribedType, held: bool
     if let Some(prefix) = one.prefix() {
         if one.schema_version.is_some() {
             let field = format!("subscription.selectors[{index}].schema_version");
-            let problem = "belongs to one event type, not to a wildcard: name the type, too, or leave it out";
+            let problem = "cannot be set on a wildcard: add a separate selector for the event type, or omit the version";
             return Err(ChangeError::invalid(field, problem));
         }
         return match prefix.trim_end_matches('.') {
@@ -247,10 +247,10 @@ fn check_type(view: &AccountView, index: usize, one: &SubscribedType, held: bool
         EventTypeStatus::Available | EventTypeStatus::Deprecated => {}
         EventTypeStatus::Restricted | EventTypeStatus::Discontinued if held => {}
         EventTypeStatus::Restricted => {
-            return refuse(format!("event type {name} is restricted: it takes no new subscriptions"));
+            return refuse(format!("event type {name} is restricted and does not accept new subscriptions"));
         }
         EventTypeStatus::Discontinued => {
-            return refuse(format!("event type {name} is discontinued: choose its successor"));
+            return refuse(format!("event type {name} is discontinued and does not accept new subscriptions"));
         }
     }
     match one.schema_version {
@@ -262,13 +262,13 @@ fn check_type(view: &AccountView, index: usize, one: &SubscribedType, held: bool
 fn check_version(schema: Option<&Arc<Schema>>, index: usize, version: u32) -> Result<(), ChangeError> {
     let field = format!("subscription.selectors[{index}].schema_version");
     let Some(schema) = schema else {
-        let problem = "the event type has no schema: give it one, or leave the version out";
+        let problem = "the event type has no schema: assign one, or omit the version";
         return Err(ChangeError::invalid(field, problem));
     };
     if schema.version(version).is_none() {
         let latest = schema.latest_version();
         let problem = format!(
-            "schema {} has no version {version}: choose 1 to {latest}, or leave it out for the latest",
+            "schema {} has no version {version}: choose 1 to {latest}, or omit the version to use the latest",
             schema.id
         );
         return Err(ChangeError::invalid(field, problem));

@@ -61,13 +61,13 @@ pub(crate) enum RebuildReason {
 impl fmt::Display for RebuildReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Missing => f.write_str("there was none"),
-            Self::Behind => f.write_str("it was older than the log"),
-            Self::Ahead => f.write_str("it was newer than the log"),
-            Self::Foreign => f.write_str("it belonged to another log or program"),
-            Self::Interrupted => f.write_str("the last start did not come through opening it"),
+            Self::Missing => f.write_str("no stored view was found"),
+            Self::Behind => f.write_str("the stored view was behind the log"),
+            Self::Ahead => f.write_str("the stored view was ahead of the log"),
+            Self::Foreign => f.write_str("the stored view belonged to a different log or binary"),
+            Self::Interrupted => f.write_str("the previous startup was interrupted while opening the stored view"),
             Self::Damaged(error) => {
-                write!(f, "it was damaged: {error}")?;
+                write!(f, "the stored view was corrupt: {error}")?;
                 let mut cause = error.source();
                 while let Some(source) = cause {
                     write!(f, ": {source}")?;

@@ -44,7 +44,7 @@ impl ViewWriter {
             if let Err(error) = self.store_newest().await {
                 tracing::warn!(
                     error = &error as &dyn std::error::Error,
-                    "failed to write the catalog's view; it is left as it is, and the next start replays more of the log"
+                    "failed to write the catalog's view; it will no longer be updated, so the next startup will replay more of the log"
                 );
                 return;
             }

@@ -130,7 +130,7 @@ async fn a_refused_change_is_not_logged() {
     assert!(matches!(refused, Err(ChangeError::NotFound { .. })));
     let document = "x".repeat(256 * 1024 + 1);
     let refused = node.catalog.create_schema(tenant, "Huge", "", &document).await.unwrap_err();
-    assert_eq!(refused.to_string(), "document: has 262145 bytes; a schema may have 262144");
+    assert_eq!(refused.to_string(), "document: is 262145 bytes long, but the limit for a schema is 262144 bytes");
     assert_eq!(node.catalog.shared.changes.group.log().bounds().last, before);
     node.catalog.create_schema(tenant, "Large", "", &document[1..]).await.unwrap();
     node.stop().await;

@@ -70,7 +70,7 @@ fn event_types() {
         expected_revision: Some(3),
     };
     let used = format!("subscription {SUBSCRIPTION}");
-    let pinned = format!("in use: schema Order by {used}, which wants order.paid in version 2");
+    let pinned = format!("in use: schema Order by {used}, which selects order.paid at version 2");
     let deleted = format!("in use: event type order.paid by {used}");
     check(vec![
         (event_type("order.paid", None), "exists: event type order.paid"),
@@ -241,7 +241,7 @@ fn limits_hold_for_every_kind_of_object() {
     for _ in 2..100 {
         replica.apply(version()).unwrap();
     }
-    assert_eq!(refusal(&replica.apply(version()).unwrap_err()), "limit: 100 versions of a schema");
+    assert_eq!(refusal(&replica.apply(version()).unwrap_err()), "limit: 100 versions per schema");
     for number in 0..100 {
         replica.apply(Change::CreateKey { account: ACCOUNT, key: key_record(number) }).unwrap();
     }

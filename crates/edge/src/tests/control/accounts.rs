@@ -108,7 +108,7 @@ async fn deleted_account_is_no_longer_accessible() {
         answer(own.clone().delete_account(DeleteAccountRequest { id: id.to_owned() })).await.map(drop)
     };
     let itself = delete(&parent).await.unwrap_err();
-    assert_eq!((itself.code(), itself.message().contains("another one")), (Code::InvalidArgument, true));
+    assert_eq!((itself.code(), itself.message().contains("another account")), (Code::InvalidArgument, true));
     delete(&eu.id).await.unwrap();
     let gone = answer(accounts(&node, &key).list_accounts(ListAccountsRequest::default())).await;
     assert_eq!(gone.unwrap_err().code(), Code::Unauthenticated);
