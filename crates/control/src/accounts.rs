@@ -1,4 +1,4 @@
-//! Accounts, for the operators of the cluster, and subaccounts, for the admins of the account that they belong to.
+//! Account management. Operators manage all accounts, and admins manage their own account's subaccounts.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -12,10 +12,11 @@ use crate::{
 };
 
 impl Control {
-    /// Makes an account, or a subaccount of `parent_id`. An admin makes subaccounts of its own account, and need not name it.
+    /// Creates an account, or a subaccount of `parent_id`. Admins always create subaccounts of their own account, and
+    /// may omit `parent_id`.
     ///
     /// # Errors
-    /// If the tenant has no such account, that one is a subaccount itself, or the catalog refuses the change.
+    /// Fails if the parent is not accessible or is itself a subaccount, or if the catalog rejects the change.
     pub async fn create_account(
         &self,
         tenant: Tenant,
@@ -33,11 +34,11 @@ impl Control {
         Ok(self.catalog.by(tenant).create_subaccount(parent, name).await?)
     }
 
-    /// Deletes an account with all that it owns. Its events stay in the log until they expire; only a subscription of its
-    /// parent to subaccounts still receives them.
+    /// Deletes an account and everything it owns. Its events stay in the log until they expire, and are delivered only
+    /// to parent subscriptions that include subaccounts.
     ///
     /// # Errors
-    /// If the tenant has no such account but its own, or that one has subaccounts or a live operator key.
+    /// Fails if the account is not accessible, is the tenant's own, or has subaccounts or a valid operator key.
     pub async fn delete_account(&self, tenant: Tenant, id: &str) -> Result<(), ControlError> {
         let id = self.account_id(tenant, "id", id)?;
         if id == tenant.account() {
@@ -48,14 +49,14 @@ impl Control {
     }
 
     /// # Errors
-    /// If the tenant has no such account.
+    /// Fails if the account does not exist or is not accessible.
     pub fn find_account(&self, tenant: Tenant, id: &str) -> Result<Account, ControlError> {
         let id = self.account_id(tenant, "id", id)?;
         let view = self.catalog.view();
         Ok(view.account(id).ok_or_else(|| unknown(id))?.account.clone())
     }
 
-    /// The accounts in the tenant's reach: all of them for an operator, else its own and those that belong to it.
+    /// Lists all accounts for an operator. For other tenants, lists their own account and its subaccounts.
     #[must_use]
     pub fn list_accounts(
         &self,
@@ -68,7 +69,7 @@ impl Control {
         request.page(reached.map(|(id, view)| (*id, view.account.clone())))
     }
 
-    /// The account that a request of `tenant` names by `id`, or its own if that is empty.
+    /// Returns the account `id`, or the tenant's own account if `id` is empty.
     pub(crate) fn named_account(&self, tenant: Tenant, id: &str) -> Result<AccountId, ControlError> {
         if id.is_empty() {
             return Ok(tenant.account());
@@ -77,8 +78,8 @@ impl Control {
     }
 }
 
-/// True if `tenant` may see and change the account itself and its keys. What else an account has is reached with its own keys
-/// alone.
+/// Returns whether `tenant` may read and change the account and its keys. The account's other resources are accessible
+/// only with its own keys.
 pub(crate) fn reaches(view: &View, tenant: Tenant, account: AccountId) -> bool {
     let is_parent =
         || view.account(account).is_some_and(|view| view.account.parent == Some(tenant.account()));

@@ -1,4 +1,4 @@
-//! An account's logs: attempts, errors, audit. Records outlive the objects that they name.
+//! An account's activity logs: attempts, errors and audit records. Records outlive the objects they refer to.
 
 use fanfare_activity::{
     ActivityError, ActivityQuery, ActivityReader, ActivityRecord, AttemptFilter, AttemptOutcome,
@@ -24,7 +24,7 @@ pub struct ActivityRequest {
     pub page: ListRequest<u64>,
 }
 
-/// A subscription and a sink; none is any.
+/// A filter by subscription and sink. `None` matches any.
 #[derive(Clone, Copy, Debug)]
 pub struct RouteFilter {
     subscription: Option<SubscriptionId>,
@@ -54,10 +54,10 @@ impl Control {
         Ok(RouteFilter { subscription: subscription.transpose()?, sink: sink.transpose()? })
     }
 
-    /// Attempts with one of `outcomes`, or with any if there is none.
+    /// Lists attempts that have one of `outcomes`, or all attempts if `outcomes` is empty.
     ///
     /// # Errors
-    /// If the log cannot be read here.
+    /// Fails if this node cannot read the log.
     pub async fn list_attempts(
         &self,
         tenant: Tenant,
@@ -75,7 +75,7 @@ impl Control {
     }
 
     /// # Errors
-    /// If the log cannot be read here.
+    /// Fails if this node cannot read the log.
     pub async fn list_errors(
         &self,
         tenant: Tenant,
@@ -86,10 +86,11 @@ impl Control {
             .await
     }
 
-    /// Changes of the object with this id or name, and those that were made with it, if it is a key.
+    /// Lists changes to the object with the given ID or name. For an API key, also lists the changes made with that
+    /// key.
     ///
     /// # Errors
-    /// If the log cannot be read here.
+    /// Fails if this node cannot read the log.
     pub async fn list_audit_records(
         &self,
         tenant: Tenant,
@@ -124,7 +125,7 @@ impl Control {
     }
 
     /// # Errors
-    /// If a field is empty, the account has no such subscription, or its logs cannot be read here.
+    /// Fails if a field is empty, the subscription does not exist, or this node cannot read the logs.
     pub async fn event_status(
         &self,
         tenant: Tenant,

@@ -1,5 +1,4 @@
-//! API keys, for the admins of their account and for operators. No key makes, renews or ends one with more rights than its
-//! own.
+//! API key management for admins and operators. A key cannot create, rotate or revoke a more privileged key.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -14,30 +13,31 @@ use crate::{
     sinks::{OVERLAP_DEFAULT_MS, OVERLAP_MAX_MS},
 };
 
-/// Wanted state of a new key.
+/// The settings of a new key.
 #[derive(Clone, Debug)]
 pub struct ApiKeySettings {
     pub description: String,
     pub role: Role,
     pub expires: Option<Timestamp>,
-    /// Also the account's auth token in the sense of Twilio: webhooks that sign as their account are signed with it.
+    /// Whether the key also acts as the account's Twilio-style auth token, which signs webhooks that use account
+    /// signing.
     pub signs_webhooks: bool,
 }
 
-/// A new key, as its maker is answered.
+/// A newly created key.
 #[derive(Clone, Debug)]
 pub struct CreatedApiKey {
     pub key: Arc<ApiKey>,
-    /// The text that callers send. None in the answer to a repeat: the catalog has its hash alone.
+    /// The full key. `None` for a retried request, because the catalog stores only a hash.
     pub secret: Option<Secret>,
 }
 
 impl Control {
-    /// Makes a key of the account `account_id`, or of the tenant's own if that is empty.
+    /// Creates a key in the account `account_id`, or in the tenant's own account if that is empty.
     ///
     /// # Errors
-    /// If a field is wrong, there is no such account, the role has more rights than the tenant's, or the catalog refuses the
-    /// change.
+    /// Fails if a field is invalid, the account does not exist, the role exceeds the tenant's, or the catalog rejects
+    /// the change.
     pub async fn create_api_key(
         &self,
         tenant: Tenant,
@@ -57,7 +57,7 @@ impl Control {
     }
 
     /// # Errors
-    /// If the tenant has no such key.
+    /// Fails if the key does not exist or is not accessible.
     pub fn api_key(&self, tenant: Tenant, id: &str) -> Result<Arc<ApiKey>, ControlError> {
         let id = parse_id::<KeyId>("id", id)?;
         let view = self.catalog.view();
@@ -65,10 +65,11 @@ impl Control {
         Ok(found.ok_or_else(|| ChangeError::NotFound { kind: ObjectKind::ApiKey, name: id.to_string() })?)
     }
 
-    /// The keys of the account `account_id`, or of the tenant's own if that is empty; also some that have ended.
+    /// Lists the keys of the account `account_id`, or of the tenant's own account if that is empty. Includes recently
+    /// expired and revoked keys.
     ///
     /// # Errors
-    /// If there is no such account.
+    /// Fails if the account does not exist.
     pub fn list_api_keys(
         &self,
         tenant: Tenant,
@@ -82,12 +83,12 @@ impl Control {
         Ok(request.page(keys.map(|(id, key)| (*id, key.clone()))))
     }
 
-    /// Makes a key with the description, role and expiry of the key `id`, which stays valid beside it for `overlap_ms`, or
-    /// 24 h.
+    /// Creates a successor with the same description, role and expiry as the key `id`. The old key stays valid for
+    /// `overlap_ms` (default: 24 hours).
     ///
     /// # Errors
-    /// If `overlap_ms` is too long, there is no such key, it has ended, was rotated before or is not as `etag` says, has more
-    /// rights than the tenant's, or the catalog refuses the change.
+    /// Fails if `overlap_ms` is too long, `etag` does not match, or the catalog rejects the change. Also fails if the
+    /// key does not exist, is no longer valid, was already rotated, or is more privileged than the tenant.
     pub async fn rotate_api_key(
         &self,
         tenant: Tenant,
@@ -110,11 +111,11 @@ impl Control {
         Ok(answer(key, successor))
     }
 
-    /// Ends a key at once; one that was revoked before stays as it is.
+    /// Revokes a key immediately. Idempotent.
     ///
     /// # Errors
-    /// If there is no such key, it is not as `etag` says, has more rights than the tenant's, or is the last one of an
-    /// operator.
+    /// Fails if `etag` does not match, or if the key does not exist, is more privileged than the tenant, or is the last
+    /// operator key.
     pub async fn revoke_api_key(
         &self,
         tenant: Tenant,

@@ -1,4 +1,4 @@
-//! Callers by their API keys, and whether this node knows enough to judge them.
+//! API key authentication, and tracking of whether this node's catalog is recent enough to authenticate with.
 
 use std::time::Duration;
 
@@ -7,27 +7,26 @@ use fanfare_model::{AccountId, KeyId};
 
 use crate::ControlError;
 
-/// Longest time for which a node takes keys without word from the catalog's leader. Outlasts an election.
+/// How long a node keeps accepting keys without contact with the catalog leader. Longer than an election.
 const STALENESS_MAX: Duration = Duration::from_secs(4);
-/// Pause between two questions to the catalog's leader.
+/// The interval between checks with the catalog leader.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Tells who calls. Cheap to clone.
+/// Authenticates callers. Cheap to clone.
 #[derive(Clone)]
 pub struct Authenticator {
     pub(crate) catalog: Catalog,
 }
 
 impl Authenticator {
-    /// The tenant behind an API key; none for anything that is not a live key. Takes the same time for every wrong
-    /// secret.
+    /// Returns the tenant for a valid API key, or `None`. The secret is compared in constant time.
     #[must_use]
     pub fn authenticate(&self, key: &str) -> Option<Tenant> {
         self.catalog.authenticate(key)
     }
 
-    /// The tenant behind a user and a password: the id of an API key and its secret, or the id of an account and any of its
-    /// keys. The secret may be given with or without what comes before it in the key's text.
+    /// Returns the tenant for a username and password: either a key ID and its secret, or an account ID and any of its
+    /// keys. The secret may be given with or without the key's prefix.
     #[must_use]
     pub fn authenticate_user(&self, user: &str, password: &str) -> Option<Tenant> {
         if let Ok(id) = user.parse::<KeyId>() {
@@ -39,37 +38,37 @@ impl Authenticator {
         self.authenticate(password).filter(|tenant| tenant.account() == account)
     }
 
-    /// False once the key of `tenant` is revoked or has expired.
+    /// Returns `false` once the tenant's key has expired or been revoked.
     #[must_use]
     pub fn is_live(&self, tenant: Tenant) -> bool {
         self.catalog.is_live(tenant)
     }
 
-    /// True if this node leads the catalog, so that no change is unknown here.
+    /// Returns whether this node is the catalog leader, and therefore has every change.
     #[must_use]
     pub fn is_current(&self) -> bool {
         self.catalog.leads()
     }
 
-    /// True if a key that was revoked more than 4 s ago, through whatever node, is refused here.
+    /// Returns whether this node is guaranteed to reject keys that were revoked, on any node, more than 4 seconds ago.
     #[must_use]
     pub fn is_recent(&self) -> bool {
         self.catalog.staleness() <= STALENESS_MAX
     }
 
-    /// Keeps [`Self::is_recent`] true while the catalog's leader can be reached. Never ends.
+    /// Keeps [`Self::is_recent`] true while the catalog leader is reachable. Never returns.
     pub async fn keep_recent(self) {
         loop {
-            // A failure shows as staleness, of which callers are told.
+            // Ignore failures: callers see them as staleness.
             drop(self.ensure_linearizable().await);
             tokio::time::sleep(REFRESH_INTERVAL).await;
         }
     }
 
-    /// Returns when this node knows every change that was acknowledged before the call, through whatever node.
+    /// Waits until this node has applied every change that any node acknowledged before the call.
     ///
     /// # Errors
-    /// If the catalog has no leader that answers.
+    /// Fails if the catalog leader is unreachable.
     pub async fn ensure_linearizable(&self) -> Result<(), ControlError> {
         Ok(self.catalog.ensure_linearizable().await?)
     }

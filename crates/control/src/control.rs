@@ -1,4 +1,4 @@
-//! The handle that every noun's functions are methods of.
+//! The [`Control`] handle, and helpers shared by all resources.
 
 use std::{fmt::Display, str::FromStr, sync::Arc};
 
@@ -18,13 +18,13 @@ use crate::{
     etag::Resource,
 };
 
-/// Comparisons of schema versions at once; an account has one.
+/// The maximum number of concurrent schema compatibility checks. Each account is limited to one.
 const COMPARISONS_MAX: usize = 2;
 
-/// Does what [`check_compatibility`] does. Blocking.
+/// A blocking function equivalent to [`check_compatibility`].
 pub type CompatibilityCheck = fn(Compatibility, &str, &str) -> Result<(), IncompatibleVersions>;
 
-/// Controls the catalog and what follows it. Cheap to clone.
+/// The entry point for all management operations. Cheap to clone.
 #[derive(Clone)]
 pub struct Control {
     pub(crate) catalog: Catalog,
@@ -42,26 +42,26 @@ impl Control {
         Self { catalog, delivery, sinks, environment, compatibility_check: check_compatibility, comparisons }
     }
 
-    /// The same, with another way to compare versions of schemas than in this process.
+    /// Replaces the default in-process schema compatibility check.
     #[must_use]
     pub fn comparing_by(self, compatibility_check: CompatibilityCheck) -> Self {
         Self { compatibility_check, ..self }
     }
 
-    /// The keys of every account.
+    /// Returns an authenticator for the keys of all accounts.
     #[must_use]
     pub fn authenticator(&self) -> Authenticator {
         Authenticator { catalog: self.catalog.clone() }
     }
 
-    /// A handle whose changes are one request of `tenant`: a repeat makes nothing and is answered with the same object.
+    /// Returns a handle whose changes are idempotent: retrying the request changes nothing and returns the same object.
     #[must_use]
     pub fn for_request(&self, tenant: Tenant, request: RequestId) -> Self {
         Self { catalog: self.catalog.for_request(tenant, request), ..self.clone() }
     }
 
-    /// The catalog that changes `stored` only as the caller read it. A repeat of a request is not held to an etag that its
-    /// own first try has replaced.
+    /// Returns a catalog handle that changes `stored` only if it still matches the etag. A retried request skips the
+    /// check, because its first attempt changed the etag.
     pub(crate) fn catalog_at<R: Resource>(
         &self,
         tenant: Tenant,
@@ -83,17 +83,17 @@ impl Control {
         Queries { catalog: &self.catalog, directory: self.directory(), delivery: &self.delivery }
     }
 
-    /// The tenant's part of the newest catalog.
+    /// Returns the latest view of the tenant's account.
     pub(crate) fn account(&self, tenant: Tenant) -> Result<Arc<AccountView>, ControlError> {
-        // A tenant exists as long as its key; an account that is gone has no key any more.
+        // Deleting an account deletes its keys, so this fails only if the account was deleted after authentication.
         self.catalog.view().account(tenant.account()).cloned().ok_or(ControlError::AccountGone)
     }
 }
 
-/// Longest name or id that anything has.
+/// The maximum length of any name or ID.
 const NAME_BYTES_MAX: usize = 256;
 
-/// Refuses a name or an id that is longer than any, before anybody repeats it.
+/// Rejects an oversized name or ID before it can be echoed in an error message.
 pub(crate) fn check_name(field: &'static str, name: &str) -> Result<(), FieldViolation> {
     if name.len() <= NAME_BYTES_MAX {
         return Ok(());
@@ -102,12 +102,13 @@ pub(crate) fn check_name(field: &'static str, name: &str) -> Result<(), FieldVio
     Err(FieldViolation::new(field, problem))
 }
 
-/// Rounds of an update that is made of what is stored: others may change the same object in between.
+/// The maximum number of attempts for a read-modify-write update that conflicts with concurrent changes.
 const UPDATE_ROUNDS_MAX: u32 = 16;
 
-/// Rounds of one update. Each reads the newest state, merges the change into it and replaces exactly what it read.
+/// Retry state for a read-modify-write update. Each round reads the latest state, merges the change into it, and writes
+/// the result only if the revision is unchanged.
 pub(crate) struct UpdateRounds<'a> {
-    /// Etag of what the caller read; empty takes the newest.
+    /// The etag that the caller read. If empty, the update applies to the latest state.
     etag: &'a str,
     left: u32,
 }
@@ -117,16 +118,16 @@ impl<'a> UpdateRounds<'a> {
         Self { etag, left: UPDATE_ROUNDS_MAX - 1 }
     }
 
-    /// Revision that this round may replace, where `stored` is the newest state.
+    /// Returns the revision that this round may replace, given the latest state `stored`.
     ///
     /// # Errors
-    /// If the caller read another state.
+    /// Fails if the caller's etag does not match `stored`.
     pub(crate) fn expected<R: Resource>(&self, stored: &R) -> Result<u64, ControlError> {
         check_etag(self.etag, stored)?;
         Ok(stored.revision())
     }
 
-    /// True if `error` is answered by another round, which compares the etag anew.
+    /// Returns whether to retry after `error`. The next round checks the etag again.
     pub(crate) fn goes_on_after(&mut self, error: &ChangeError) -> bool {
         if !matches!(error, ChangeError::Stale { .. }) || self.left == 0 {
             return false;
@@ -136,7 +137,7 @@ impl<'a> UpdateRounds<'a> {
     }
 }
 
-/// Refuses to change `stored` for a caller that read another state of it; an empty etag takes any.
+/// Checks that `etag` is empty or matches `stored`.
 pub(crate) fn check_etag<R: Resource>(etag: &str, stored: &R) -> Result<(), ControlError> {
     if etag.is_empty() {
         return Ok(());
@@ -148,7 +149,7 @@ pub(crate) fn check_etag<R: Resource>(etag: &str, stored: &R) -> Result<(), Cont
     Err(ControlError::EtagMismatch { kind: R::KIND, name: stored.name(), current })
 }
 
-/// Reads an identifier of a request.
+/// Parses an ID from a request field.
 pub(crate) fn parse_id<I: FromStr<Err: Display>>(
     field: &'static str,
     text: &str,

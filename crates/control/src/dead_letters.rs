@@ -1,4 +1,4 @@
-//! Dead letters: events that were given up, with the reason.
+//! Dead letters: events that could not be delivered, with the reason.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::{
     list::{ListRequest, Listed},
 };
 
-/// A choice of dead letters as it is asked for. Empty lists and absent times choose all.
+/// An unvalidated dead letter filter from a request. Empty lists and unset times match everything.
 #[derive(Clone, Debug, Default)]
 pub struct DeadLetterFilterSettings {
     pub ids: Vec<String>,
@@ -23,21 +23,21 @@ pub struct DeadLetterFilterSettings {
     pub before: Option<Timestamp>,
 }
 
-/// Dead letters to list.
+/// A request to list dead letters.
 #[derive(Clone, Debug, Default)]
 pub struct DeadLetterSettings {
-    /// None: of all subscriptions.
+    /// `None` matches all subscriptions.
     pub subscription_id: Option<String>,
     pub filter: DeadLetterFilterSettings,
     pub order: DeadLetterOrder,
 }
 
 impl Control {
-    /// Chosen dead letters of the account. Dead letters outlive their subscription, so it need not exist any more. Keys of
-    /// the list are opaque. A page may be short or empty before the end of the list.
+    /// Lists the account's matching dead letters, including those of deleted subscriptions. Page keys are opaque. A
+    /// page may be short or empty even if more pages follow.
     ///
     /// # Errors
-    /// If a field is wrong, or some dead letters cannot be read here.
+    /// Fails if a field is invalid, or if this node cannot read some dead letters.
     pub async fn list_dead_letters(
         &self,
         tenant: Tenant,
@@ -55,7 +55,7 @@ impl Control {
     }
 
     /// # Errors
-    /// If the account has no such dead letter, or some cannot be read.
+    /// Fails if the dead letter does not exist, or if some dead letters cannot be read.
     pub async fn dead_letter(&self, tenant: Tenant, id: &str) -> Result<DeadLetter, ControlError> {
         if id.is_empty() {
             return Err(FieldViolation::required("id").into());

@@ -1,4 +1,4 @@
-//! Deliveries: outcomes of a subscription's events.
+//! Delivery statistics for subscriptions.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -13,19 +13,19 @@ use crate::{
 };
 
 impl Control {
-    /// Returns when the numbers that this node tells have everything that was acknowledged, through whatever node.
+    /// Waits until this node's statistics include everything that any node has acknowledged.
     ///
     /// # Errors
-    /// If a partition of the account has no leader, or is on another node.
+    /// Fails if one of the account's partitions has no leader or is on another node.
     pub async fn ensure_stats_linearizable(&self, tenant: Tenant) -> Result<(), ControlError> {
         Ok(self.queries().ensure_linearizable(tenant.account()).await?)
     }
 
-    /// Counts of a subscription's events by outcome, and the state of its deliveries. Those of a deleted subscription can
-    /// be read for 7 days.
+    /// Returns a subscription's delivery state and its event counts by outcome. Statistics remain available for 7 days
+    /// after the subscription is deleted.
     ///
     /// # Errors
-    /// If the account has no such subscription, or a partition of the account is damaged or on another node.
+    /// Fails if the subscription does not exist, or if one of the account's partitions is corrupt or on another node.
     pub fn subscription_stats(&self, tenant: Tenant, id: &str) -> Result<SubscriptionStats, ControlError> {
         let id = self.subscription_id(tenant, "id", id)?;
         self.check_outcomes(tenant)?;
@@ -33,10 +33,10 @@ impl Control {
         Ok(self.queries().stats(tenant.account(), id)?.ok_or_else(unknown)?)
     }
 
-    /// As [`Self::subscription_stats`], with the time to loss also where this node does not lead.
+    /// Like [`Self::subscription_stats`], but includes the time to loss even if this node is not the leader.
     ///
     /// # Errors
-    /// As [`Self::subscription_stats`].
+    /// See [`Self::subscription_stats`].
     pub async fn timed_subscription_stats(
         &self,
         tenant: Tenant,
@@ -47,16 +47,16 @@ impl Control {
         Ok(stats)
     }
 
-    /// The earlier sink that pending events of the subscription still go to.
+    /// Returns the previous sink that the subscription's pending events are still delivered to.
     #[must_use]
     pub fn draining_sink(&self, tenant: Tenant, id: &str) -> Option<SinkId> {
         self.queries().draining_sink(tenant.account(), id.parse().ok()?)
     }
 
-    /// All stats that [`Self::timed_subscription_stats`] answers, by the id of the subscription.
+    /// Lists [`Self::timed_subscription_stats`] for all subscriptions, ordered by subscription ID.
     ///
     /// # Errors
-    /// If a partition of the account is damaged or on another node.
+    /// Fails if one of the account's partitions is corrupt or on another node.
     pub async fn list_subscription_stats(
         &self,
         tenant: Tenant,

@@ -1,4 +1,4 @@
-//! Reasons why a request is not carried out.
+//! Errors returned by management operations.
 
 use fanfare_catalog::{ChangeError, ObjectKind, Role};
 use fanfare_cluster::RouteError;
@@ -7,33 +7,33 @@ use fanfare_model::{RedriveId, SubscriptionId};
 use fanfare_partition::ReadError;
 use fanfare_sinks::{ConfigError, Failure};
 
-/// Reason why a request is not carried out.
+/// The reason a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
     #[error(transparent)]
     Field(#[from] FieldViolation),
-    /// The account of the tenant does not exist any more.
+    /// The tenant's account has been deleted.
     #[error("the account has been deleted")]
     AccountGone,
-    /// A key that may not be made, renewed or ended by this tenant's.
+    /// The target key is more privileged than the caller's key.
     #[error("a key with role {} cannot create, rotate or revoke a key with role {}", .own.name(), .wanted.name())]
     RoleExceeded { own: Role, wanted: Role },
     #[error(
         "system types and their schemas are shared by all accounts: to change them, use an operator key from the account that owns them"
     )]
     SystemType,
-    /// A change that the catalog did not make, or an object that it does not have.
+    /// The catalog rejected the change or does not contain the object.
     #[error(transparent)]
     Catalog(#[from] ChangeError),
-    /// An object that the caller did not read as it is.
+    /// The object has changed since the caller read it.
     #[error("{kind} {name} was modified by another request: read it again and retry")]
     EtagMismatch { kind: ObjectKind, name: String, current: String },
-    /// A document that is not a usable schema.
+    /// The document is not a valid, supported schema.
     #[error(transparent)]
     Document(#[from] SchemaProblem),
     #[error("schema {id}: {why}")]
     Incompatible { id: String, why: IncompatibleVersions },
-    /// A sink that could never deliver. The field is relative to the sink.
+    /// The sink configuration is invalid. The field path is relative to the sink.
     #[error(transparent)]
     Sink(#[from] ConfigError),
     #[error("the sink did not accept the test event ({why})")]
@@ -44,31 +44,31 @@ pub enum ControlError {
     RedriveUnknown { id: RedriveId },
     #[error("a redrive or purge is already running for subscription {subscription}, or the account has too many running: wait for one to finish, or cancel it")]
     RedriveRefused { subscription: SubscriptionId },
-    /// An answer that needs a partition of another node.
+    /// The request needs a partition on another node.
     #[error("{0}: retry")]
     NotHere(#[from] RouteError),
-    /// A subscription that cannot begin where it should.
+    /// The subscription cannot start at the requested position.
     #[error(transparent)]
     Start(ReadError),
-    /// Committed data that cannot be read, and what follows from that for the request.
+    /// Committed data is unreadable. `consequence` describes the effect on the request.
     #[error("{damage} ({consequence})")]
     Damaged { damage: ReadError, consequence: Unreadable },
 }
 
-/// One field of a request that is wrong.
+/// An invalid request field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {problem}")]
 pub struct FieldViolation {
     /// Path in the request, such as `sink.webhook.method`.
     pub field: String,
-    /// A phrase that continues the field's name.
+    /// A phrase that follows the field name, such as "is required".
     pub problem: String,
 }
 
-/// Consequence of committed data that cannot be read.
+/// The effect of unreadable committed data on a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unreadable {
-    /// The outcomes of a subscription's events cannot be told.
+    /// The delivery outcomes of a subscription's events cannot be determined.
     OutcomesUnknown,
     /// Some dead letters cannot be read.
     DeadLettersUnreadable,

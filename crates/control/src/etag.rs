@@ -1,27 +1,27 @@
-//! Etags: a hash of a resource as it stands, so that a caller changes only what it read. Opaque: an etag tells neither
-//! secrets nor how much else changes.
+//! Etags for optimistic concurrency control. An etag is an opaque hash of a resource. It reveals neither secrets nor
+//! how often other resources change.
 
 use fanfare_catalog::{ApiKey, EventType, ObjectKind, Schema};
 use fanfare_model::{Sink, Subscription};
 use sha2::{Digest, Sha256};
 
-/// Bytes of the hash that an etag shows.
+/// The number of hash bytes in an etag.
 const HASH_BYTES: usize = 16;
 
-/// A resource that callers change.
+/// A resource that callers can modify.
 pub trait Resource {
     const KIND: ObjectKind;
 
-    /// The name or id in the API.
+    /// Returns the name or ID used in the API.
     fn name(&self) -> String;
 
-    /// The catalog's revision at the last change.
+    /// Returns the catalog revision of the last change.
     fn revision(&self) -> u64;
 
-    /// The content, without the catalog's revisions: those tell of every account's changes.
+    /// Returns the content to hash. Excludes catalog revisions, which would leak other accounts' activity.
     fn content(&self) -> Vec<u8>;
 
-    /// Changes with every update.
+    /// Returns the etag, which changes with every update.
     fn etag(&self) -> String {
         hex::encode(&Sha256::digest(self.content())[..HASH_BYTES])
     }
@@ -54,7 +54,7 @@ impl Resource for Schema {
         self.revision
     }
 
-    /// Versions never change, so their number stands for them.
+    /// Versions are immutable, so hashing their count is sufficient.
     fn content(&self) -> Vec<u8> {
         encoded(&(&self.id, &self.description, self.compatibility, self.created, self.latest_version()))
     }
@@ -71,7 +71,7 @@ impl Resource for ApiKey {
         self.revision
     }
 
-    /// Nothing else of a key ever changes.
+    /// Covers only the mutable fields of a key.
     fn content(&self) -> Vec<u8> {
         encoded(&(self.id, self.expires, self.revoked, self.successor))
     }

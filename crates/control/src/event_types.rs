@@ -1,4 +1,4 @@
-//! Event types: the names that events are published under and subscriptions choose.
+//! Event type management.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -10,24 +10,24 @@ use crate::{
     list::{ListRequest, Listed},
 };
 
-/// Wanted state of an event type.
+/// The desired state of an event type.
 #[derive(Clone, Debug)]
 pub struct EventTypeSettings {
     pub name: String,
     pub description: String,
-    /// Id of the schema that events are validated against.
+    /// The ID of the schema that events are validated against.
     pub schema: Option<String>,
-    /// Available if absent from a new event type; required in an update.
+    /// Defaults to available on creation. Required in an update.
     pub status: Option<EventTypeStatus>,
-    /// Shared by all accounts. Operators alone make and change such types.
+    /// Whether the type is shared by all accounts. Only operators can create and change system types.
     pub is_system: bool,
-    /// All if empty.
+    /// The sink kinds that may receive this type. Empty allows all kinds.
     pub sink_kinds: BTreeSet<String>,
 }
 
 impl Control {
     /// # Errors
-    /// If the catalog refuses the change.
+    /// Fails if the catalog rejects the change.
     pub async fn create_event_type(
         &self,
         tenant: Tenant,
@@ -41,7 +41,7 @@ impl Control {
     }
 
     /// # Errors
-    /// If the account has no such event type.
+    /// Fails if the event type does not exist.
     pub fn event_type(&self, tenant: Tenant, name: &str) -> Result<Arc<EventType>, ControlError> {
         check_name("name", name)?;
         let event_type = self.account(tenant)?.event_type(name).cloned();
@@ -50,7 +50,7 @@ impl Control {
     }
 
     /// # Errors
-    /// If the account is gone.
+    /// Fails if the account has been deleted.
     pub fn list_event_types(
         &self,
         tenant: Tenant,
@@ -60,11 +60,11 @@ impl Control {
         Ok(request.page_of_both(&account.event_types, &account.system.event_types))
     }
 
-    /// Changes an event type to what `change` makes of the stored one. `etag` is that of the state that was read;
-    /// an empty one merges the change into the newest.
+    /// Updates an event type. `change` receives the stored type and returns the new settings. If `etag` is not empty,
+    /// it must match the stored type.
     ///
     /// # Errors
-    /// If the status is absent, there is no such event type, or the catalog refuses the change.
+    /// Fails if the status is missing, the event type does not exist, or the catalog rejects the change.
     pub async fn update_event_type(
         &self,
         tenant: Tenant,
@@ -90,7 +90,7 @@ impl Control {
     }
 
     /// # Errors
-    /// If there is no such event type, it is not as `etag` says, a subscription uses it, or the catalog refuses the change.
+    /// Fails if the event type does not exist or is in use, `etag` does not match, or the catalog rejects the change.
     pub async fn delete_event_type(
         &self,
         tenant: Tenant,

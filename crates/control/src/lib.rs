@@ -1,9 +1,9 @@
-//! Control of what should exist, whatever the protocol: plain functions from a tenant and a request to a result.
+//! The protocol-independent implementation of the management API.
 //!
-//! One file per noun. Each function checks the fields that the catalog does not, and answers typed errors; protocols
-//! convert requests, results and [`ControlError`] to their own. Every object is reached through the [`Tenant`] that
-//! authentication made. Secrets leave the node in the answer that made them, and in
-//! that to a repeat of the same request.
+//! There is one module per resource. Each function validates the fields that the catalog does not, and returns typed
+//! errors. Protocol layers convert requests, results and [`ControlError`] to their own types. Every object is accessed
+//! through an authenticated [`Tenant`]. A secret is returned only by the request that created it and by retries of that
+//! request.
 
 mod authenticator;
 mod control;

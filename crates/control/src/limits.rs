@@ -8,23 +8,25 @@ use crate::{
     error::{ControlError, FieldViolation},
 };
 
-/// A partition gives an account's bytes back in steps of 64 MiB: below two of them, an account might never get room again.
+/// A partition frees an account's bytes in steps of 64 MiB. With a limit below two steps, an account could stay over
+/// its limit permanently.
 const RETAINED_BYTES_MIN: u64 = 128 << 20;
 
-/// The limits of an account, or of every account that has none of its own.
+/// The limits of one account, or the cluster-wide defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitsView {
-    /// Those that hold.
+    /// The effective limits.
     pub limits: AccountLimits,
-    /// Those that the account has of its own.
+    /// The account's overrides.
     pub own: OwnLimits,
 }
 
 impl Control {
-    /// Limits of the account `id`. If that is empty: for operators, of every account without its own; for others, of theirs.
+    /// Returns the limits of the account `id`. If `id` is empty, returns the cluster-wide defaults to operators, and
+    /// the tenant's own limits to everyone else.
     ///
     /// # Errors
-    /// If there is no such account.
+    /// Fails if the account does not exist.
     pub fn account_limits(&self, tenant: Tenant, id: &str) -> Result<LimitsView, ControlError> {
         let view = self.catalog.view();
         let cluster = &view.cluster;
@@ -35,11 +37,11 @@ impl Control {
         Ok(LimitsView { limits: view.limits_of(account), own })
     }
 
-    /// Changes the limits of the account `id` to what `change` makes of its own ones. If `id` is empty, it is given those of
-    /// every account, and what it leaves out is as in a new cluster.
+    /// Updates the limits of the account `id`. `change` receives the current overrides and returns the new ones. If
+    /// `id` is empty, updates the cluster-wide defaults, and unset limits revert to their initial values.
     ///
     /// # Errors
-    /// If there is no such account, a limit is too low, or the catalog does not take the change.
+    /// Fails if the account does not exist, a limit is too low, or the catalog rejects the change.
     pub async fn update_account_limits(
         &self,
         tenant: Tenant,

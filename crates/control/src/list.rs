@@ -1,13 +1,14 @@
-//! Lists in pages: a page begins after the last key of the one before, so that changes in between lose nothing.
+//! Keyset pagination. Each page starts after the last key of the previous page, so concurrent changes never cause items
+//! to be skipped.
 
 use std::{collections::BTreeMap, ops::Bound};
 
-/// Part of a list to read.
+/// A request for one page of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListRequest<K> {
-    /// Last key of the page before; none begins the list.
+    /// The last key of the previous page, or `None` for the first page.
     pub after: Option<K>,
-    /// Most items; at least one.
+    /// The maximum number of items. At least 1.
     pub limit: usize,
 }
 
@@ -15,7 +16,7 @@ pub struct ListRequest<K> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed<T, K> {
     pub items: Vec<T>,
-    /// Last key of this page if items follow it.
+    /// The last key of this page, if more items follow.
     pub next: Option<K>,
 }
 
@@ -24,7 +25,8 @@ impl<K> ListRequest<K> {
         self.after.as_ref().map_or(Bound::Unbounded, Bound::Excluded)
     }
 
-    /// Takes a page of an account's own objects and of the system's; an own one hides one of the same name.
+    /// Returns a page of the account's objects merged with the system objects. An account's object shadows a system
+    /// object with the same name.
     pub(crate) fn page_of_both<T: Clone>(&self, own: &BTreeMap<K, T>, system: &BTreeMap<K, T>) -> Listed<T, K>
     where
         K: Clone + Ord,
@@ -35,7 +37,7 @@ impl<K> ListRequest<K> {
         self.page(both.into_iter().map(|(key, item)| (key.clone(), item.clone())))
     }
 
-    /// Takes a page of `items`, which begin after `after`.
+    /// Returns a page of `items`, which must start after `after`.
     pub(crate) fn page<T>(&self, items: impl Iterator<Item = (K, T)>) -> Listed<T, K> {
         let mut items = items.peekable();
         let mut page = Vec::new();

@@ -16,21 +16,22 @@ use crate::{
     list::{ListRequest, Listed},
 };
 
-/// A redrive or purge as it is asked for.
+/// A request to redrive or purge dead letters.
 #[derive(Clone, Debug)]
 pub struct RedriveRequest {
     pub subscription_id: String,
     pub kind: RedriveKind,
     pub filter: DeadLetterFilterSettings,
-    /// A repeat with the same text begins nothing new; as [`RequestId::id`](crate::RequestId::id), or empty.
+    /// An idempotency key in the format of [`RequestId::id`](crate::RequestId::id), or empty.
     pub request_id: String,
 }
 
 impl Control {
-    /// Begins a redrive or purge, which goes on by itself.
+    /// Starts a redrive or purge, which continues in the background.
     ///
     /// # Errors
-    /// If a field is wrong, the account has no such subscription to redrive for, or one of the subscription runs already.
+    /// Fails if a field is invalid, the subscription to redrive does not exist, or it already has a redrive or purge
+    /// running.
     pub async fn start_redrive(
         &self,
         tenant: Tenant,
@@ -67,17 +68,17 @@ impl Control {
     }
 
     /// # Errors
-    /// If the account has no such redrive, or the dead letters are on another node.
+    /// Fails if the redrive does not exist, or the dead letters are on another node.
     pub async fn redrive(&self, tenant: Tenant, id: &str) -> Result<Redrive, ControlError> {
         let id = parse_id::<RedriveId>("id", id)?;
         let redrives = self.queries().redrives(tenant.account()).await?;
         redrives.into_iter().find(|redrive| redrive.start.id == id).ok_or(ControlError::RedriveUnknown { id })
     }
 
-    /// Redrives of the account that run or ended lately, or those of one subscription, by id.
+    /// Lists the running and recently finished redrives of the account or of one subscription, ordered by ID.
     ///
     /// # Errors
-    /// If `subscription_id` is not a subscription ID or name, or the dead letters are on another node.
+    /// Fails if `subscription_id` is not a subscription ID or name, or the dead letters are on another node.
     pub async fn list_redrives(
         &self,
         tenant: Tenant,
@@ -94,10 +95,10 @@ impl Control {
         Ok(request.page(chosen.map(|redrive| (redrive.start.id, redrive))))
     }
 
-    /// Cancels a redrive that runs; one that has ended stays as it is.
+    /// Cancels a running redrive. Has no effect on a finished one.
     ///
     /// # Errors
-    /// If the account has no such redrive, or the dead letters have no leader here.
+    /// Fails if the redrive does not exist, or the leader for the dead letters is unavailable.
     pub async fn cancel_redrive(&self, tenant: Tenant, id: &str) -> Result<Redrive, ControlError> {
         let id = self.redrive(tenant, id).await?.start.id;
         self.audit_redrive(tenant, id, json!({ "requested": "cancel" })).await?;
@@ -105,16 +106,17 @@ impl Control {
         cancelled.map_err(|error| of_redrive(error, ControlError::RedriveUnknown { id }))
     }
 
-    /// Dead letters of the subscription, which need not exist any more, that left the list. Its count of dead-lettered
-    /// events still has them.
+    /// Returns how many of the subscription's dead letters were removed from the queue. They still count as
+    /// dead-lettered in its statistics. The subscription may have been deleted.
     ///
     /// # Errors
-    /// If `id` is not a subscription ID or name.
+    /// Fails if `id` is not a subscription ID or name.
     pub fn withdrawals(&self, tenant: Tenant, id: &str) -> Result<Withdrawals, ControlError> {
         Ok(self.queries().withdrawals(tenant.account(), self.subscription_id(tenant, "id", id)?))
     }
 
-    /// Called before the request is carried out: a crash in between leaves a record too many, never a purge without one.
+    /// Writes the audit record. Call this before executing the request, so that a crash can leave an extra record but
+    /// never an unaudited purge.
     async fn audit_redrive(&self, tenant: Tenant, id: RedriveId, request: Value) -> Result<(), ControlError> {
         let account = tenant.account();
         let record = AuditRecord {
@@ -143,7 +145,7 @@ impl Control {
     }
 }
 
-/// `refused` is what a refusal of the state machine means.
+/// Converts a redrive error. Returns `refused` if the state machine rejected the command.
 fn of_redrive(error: RedriveError, refused: ControlError) -> ControlError {
     match error {
         RedriveError::Route(elsewhere) => elsewhere.into(),

@@ -12,10 +12,10 @@ use crate::{
     list::{ListRequest, Listed},
 };
 
-/// Subscriptions that an answer names.
+/// The maximum number of subscriptions listed in a response.
 const TOUCHED_MAX: usize = 10_000;
 
-/// A schema to make, with the document of its first version.
+/// A new schema and the document of its first version.
 #[derive(Clone, Debug)]
 pub struct NewSchema {
     pub id: String,
@@ -23,26 +23,26 @@ pub struct NewSchema {
     pub document: String,
 }
 
-/// One version of a schema; exists.
+/// An existing version of a schema.
 #[derive(Clone, Debug)]
 pub struct VersionedSchema {
     pub schema: Arc<Schema>,
-    /// Counted from 1.
+    /// The version number, starting at 1.
     pub number: u32,
     pub version: SchemaVersion,
 }
 
 impl Control {
     /// # Errors
-    /// If the document is not a usable schema, or the catalog refuses the change.
+    /// Fails if the document is not a supported schema, or the catalog rejects the change.
     pub async fn create_schema(&self, tenant: Tenant, new: NewSchema) -> Result<Arc<Schema>, ControlError> {
         self.check_document(&new.document).await?;
         Ok(self.catalog.create_schema(tenant, &new.id, new.settings, &new.document).await?)
     }
 
     /// # Errors
-    /// If the document is not a usable schema, breaks what the schema promises of its versions, there is no such schema, or the
-    /// catalog refuses the change.
+    /// Fails if the document is not a supported schema or violates the compatibility setting, the schema does not
+    /// exist, or the catalog rejects the change.
     pub async fn create_schema_version(
         &self,
         tenant: Tenant,
@@ -56,7 +56,7 @@ impl Control {
             if !self.catalog.is_repeat() {
                 self.check_compatibility(tenant, &stored, document).await?;
             }
-            // Refused if another version came in between, which this one was not compared with.
+            // Fail if another version was added concurrently, because this document was not checked against it.
             let catalog = self.catalog.expecting(tenant, rounds.expected(&*stored)?);
             match catalog.create_schema_version(tenant, id, document).await {
                 Err(error) if rounds.goes_on_after(&error) => {}
@@ -69,17 +69,17 @@ impl Control {
     }
 
     /// # Errors
-    /// If the account has no such schema.
+    /// Fails if the schema does not exist.
     pub fn schema(&self, tenant: Tenant, id: &str) -> Result<Arc<Schema>, ControlError> {
         check_name("id", id)?;
         let schema = self.account(tenant)?.schema(id).cloned();
         Ok(schema.ok_or_else(|| ChangeError::NotFound { kind: ObjectKind::Schema, name: id.to_owned() })?)
     }
 
-    /// The latest version if `number` is none.
+    /// Returns version `number` of a schema, or the latest version if `number` is `None`.
     ///
     /// # Errors
-    /// If the account has no such schema, or that no such version.
+    /// Fails if the schema or the version does not exist.
     pub fn schema_version(
         &self,
         tenant: Tenant,
@@ -92,7 +92,7 @@ impl Control {
     }
 
     /// # Errors
-    /// If the account is gone.
+    /// Fails if the account has been deleted.
     pub fn list_schemas(
         &self,
         tenant: Tenant,
@@ -103,7 +103,7 @@ impl Control {
     }
 
     /// # Errors
-    /// If the account has no such schema.
+    /// Fails if the schema does not exist.
     pub fn list_schema_versions(
         &self,
         tenant: Tenant,
@@ -118,11 +118,11 @@ impl Control {
         Ok(request.page(versions))
     }
 
-    /// Changes a schema's settings to what `change` makes of the stored schema. `etag` is that of the state that
-    /// was read; an empty one merges the change into the newest.
+    /// Updates a schema's settings. `change` receives the stored schema and returns the new settings. If `etag` is not
+    /// empty, it must match the stored schema.
     ///
     /// # Errors
-    /// If there is no such schema, or the catalog refuses the change.
+    /// Fails if the schema does not exist, or the catalog rejects the change.
     pub async fn update_schema(
         &self,
         tenant: Tenant,
@@ -143,7 +143,7 @@ impl Control {
     }
 
     /// # Errors
-    /// If there is no such schema, it is not as `etag` says, an event type uses it, or the catalog refuses the change.
+    /// Fails if the schema does not exist or is in use, `etag` does not match, or the catalog rejects the change.
     pub async fn delete_schema(&self, tenant: Tenant, id: &str, etag: &str) -> Result<(), ControlError> {
         let stored = self.writable_schema(tenant, id)?;
         Ok(self.catalog_at(tenant, etag, &*stored)?.delete_schema(tenant, id).await?)
@@ -160,13 +160,13 @@ impl Control {
         };
         let (promise, document) = (schema.compatibility, document.to_owned());
         let (check, turn) = (self.compatibility_check, self.comparisons.acquire(tenant.account()).await);
-        // The turn ends with the comparison, also when the caller has gone.
+        // Hold the permit until the check finishes, even if the caller disconnects.
         let (checked, _) =
             self.environment.run_blocking(move || (check(promise, &latest, &document), turn)).await;
         checked.map_err(|why| ControlError::Incompatible { id: schema.id.clone(), why })
     }
 
-    /// Refuses a document that is not a usable schema. Compiling takes long, so it runs off the runtime's threads.
+    /// Checks that the document is a supported schema. Compilation is slow, so it runs on a blocking thread.
     async fn check_document(&self, document: &str) -> Result<(), ControlError> {
         if document.is_empty() {
             return Err(FieldViolation::required("document").into());

@@ -1,4 +1,4 @@
-//! Sinks: destinations of an account and how events get there.
+//! Sink management. A sink is a destination together with its delivery settings.
 
 use std::{ops::RangeInclusive, sync::Arc};
 
@@ -33,10 +33,10 @@ pub struct SinkSettings {
 }
 
 impl Control {
-    /// Makes a sink. The answer is the only one that holds its signing secret for the owner to see.
+    /// Creates a sink. Only the response to this request shows the signing secret.
     ///
     /// # Errors
-    /// If a field is wrong, the sink could never deliver, or the catalog refuses the change.
+    /// Fails if a field or the sink configuration is invalid, or the catalog rejects the change.
     pub async fn create_sink(
         &self,
         tenant: Tenant,
@@ -47,7 +47,7 @@ impl Control {
     }
 
     /// # Errors
-    /// If the account has no such sink.
+    /// Fails if the sink does not exist.
     pub fn sink(&self, tenant: Tenant, id: &str) -> Result<Arc<Sink>, ControlError> {
         let account = self.account(tenant)?;
         let id = self.sink_id(tenant, "id", id)?;
@@ -55,7 +55,7 @@ impl Control {
     }
 
     /// # Errors
-    /// If the account is gone.
+    /// Fails if the account has been deleted.
     pub fn list_sinks(
         &self,
         tenant: Tenant,
@@ -70,7 +70,8 @@ impl Control {
     /// The kind cannot change. If `etag` is not empty, it must match the stored sink.
     ///
     /// # Errors
-    /// If a field is wrong, there is no such sink, it could never deliver, or the catalog refuses the change.
+    /// Fails if a field or the sink configuration is invalid, the sink does not exist, or the catalog rejects the
+    /// change.
     pub async fn update_sink(
         &self,
         tenant: Tenant,
@@ -99,18 +100,18 @@ impl Control {
     }
 
     /// # Errors
-    /// If there is no such sink, a subscription uses it, or the catalog refuses the change.
+    /// Fails if the sink does not exist or is in use, or the catalog rejects the change.
     pub async fn delete_sink(&self, tenant: Tenant, id: &str, etag: &str) -> Result<(), ControlError> {
         let stored = self.sink(tenant, id)?;
         Ok(self.catalog_at(tenant, etag, &*stored)?.delete_sink(tenant, stored.id).await?)
     }
 
-    /// Gives a webhook a new signing secret; requests are signed with the old one too for `overlap_ms`, or 24 h. The answer
-    /// holds the new secret for the owner to see.
+    /// Rotates a webhook's signing secret and returns the sink with the new secret. Requests are also signed with the
+    /// old secret for `overlap_ms` (default: 24 hours).
     ///
     /// # Errors
-    /// If `overlap_ms` is too long, there is no such sink, it is no webhook or not as `etag` says, or the catalog refuses the
-    /// change.
+    /// Fails if `overlap_ms` is too long, the sink does not exist or is not a webhook, `etag` does not match, or the
+    /// catalog rejects the change.
     pub async fn rotate_sink_secret(
         &self,
         tenant: Tenant,
@@ -191,7 +192,7 @@ fn unknown(id: SinkId) -> ChangeError {
     ChangeError::NotFound { kind: ObjectKind::Sink, name: id.to_string() }
 }
 
-/// Delays are compared where the sink gives both: the node's own may be any.
+/// Validates delivery settings. Retry delays are compared only if the sink sets both, because node defaults vary.
 fn check_delivery(delivery: &DeliverySettings) -> Result<(), FieldViolation> {
     let DeliverySettings { concurrency_max, requests_per_second_max, attempts_max, .. } = *delivery;
     let DeliverySettings { retry_initial_ms, retry_max_ms, .. } = *delivery;

@@ -1,5 +1,5 @@
-//! Subscriptions: event types that go to a sink. A change is answered when every partition that it concerns has taken
-//! it, or the time for that is over; it is never answered by an error once the catalog has made it.
+//! Subscription management. A change returns once every affected partition has applied it, or after a timeout. It never
+//! returns an error after the catalog has committed it.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -14,10 +14,10 @@ use crate::{
     list::{ListRequest, Listed},
 };
 
-/// Time by which a caller's clock may be ahead.
+/// How far a caller's clock may be ahead of this node's.
 const CLOCK_SKEW_MS: u64 = 60_000;
 
-/// Wanted state of a subscription.
+/// The desired state of a subscription.
 #[derive(Clone, Debug)]
 pub struct SubscriptionSettings {
     pub name: Option<String>,
@@ -25,14 +25,14 @@ pub struct SubscriptionSettings {
     /// The ID or name of the sink.
     pub sink_id: String,
     pub selectors: Vec<Selector>,
-    /// Stays as it was created.
+    /// Immutable after creation.
     pub includes_subaccounts: bool,
-    /// As [`NewSubscription::drains_old_sink`].
+    /// See [`NewSubscription::drains_old_sink`].
     pub drains_old_sink: bool,
 }
 
 impl SubscriptionSettings {
-    /// The settings of `stored`: with them it stays as it is.
+    /// Returns the settings of `stored`. An update with these settings changes nothing.
     #[must_use]
     pub fn of(stored: &Subscription) -> Self {
         let selector = |chosen: &SubscribedType| Selector {
@@ -50,44 +50,43 @@ impl SubscriptionSettings {
     }
 }
 
-/// A choice of one event type.
+/// A selector for an event type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selector {
     pub event_type: String,
     pub version: SelectorVersion,
 }
 
-/// Schema version that a subscription asks for.
+/// The schema version that a subscription requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SelectorVersion {
-    /// Latest version at the time of the change; as published if the type has no schema.
+    /// The latest version at the time of the change. If the type has no schema, events are delivered as published.
     Latest,
     Pinned(u32),
-    /// None: every event as it was published.
+    /// No version: events are delivered as published.
     AsPublished,
 }
 
-/// A subscription and the progress of its newest change.
+/// A subscription and the status of its latest change.
 #[derive(Clone, Debug)]
 pub struct SubscriptionStatus {
     pub subscription: Arc<Subscription>,
-    /// A partition has not confirmed the newest change, which takes effect there by itself.
+    /// Whether any partition has yet to confirm the latest change. The change will be applied there automatically.
     pub reconciling: bool,
 }
 
-/// A deletion that was made.
+/// The result of deleting a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeletedSubscription {
-    /// Events that were pending, where partitions have confirmed the deletion.
+    /// The number of pending events cancelled by the partitions that have confirmed the deletion.
     pub cancelled: u64,
-    /// As in [`SubscriptionStatus`].
+    /// See [`SubscriptionStatus`].
     pub reconciling: bool,
 }
 
 impl Control {
     /// # Errors
-    /// If a field is wrong, the log is not kept or not written where the subscription should begin, or the catalog refuses
-    /// the change.
+    /// Fails if a field is invalid, the start position is outside the retained log, or the catalog rejects the change.
     pub async fn create_subscription(
         &self,
         tenant: Tenant,
@@ -105,7 +104,7 @@ impl Control {
         Ok(self.in_effect(created).await)
     }
 
-    /// Refuses offsets at which no subscription can begin. A repeated request is answered, whatever the log has become.
+    /// Rejects invalid start positions. A retried request skips the check, because the log may have moved on.
     async fn check_start(
         &self,
         tenant: Tenant,
@@ -135,7 +134,7 @@ impl Control {
     }
 
     /// # Errors
-    /// If the account has no such subscription.
+    /// Fails if the subscription does not exist.
     pub fn subscription(&self, tenant: Tenant, id: &str) -> Result<SubscriptionStatus, ControlError> {
         let subscription = self.stored_subscription(tenant, self.subscription_id(tenant, "id", id)?)?;
         Ok(self.status_of(subscription))
@@ -152,7 +151,7 @@ impl Control {
     }
 
     /// # Errors
-    /// If the account is gone.
+    /// Fails if the account has been deleted.
     pub fn list_subscriptions(
         &self,
         tenant: Tenant,
@@ -164,11 +163,11 @@ impl Control {
         Ok(request.page(statuses))
     }
 
-    /// Changes a subscription to what `change` makes of the stored one. `etag` is that of the state that was read;
-    /// an empty one merges the change into the newest.
+    /// Updates a subscription. `change` receives the stored subscription and returns the new settings. If `etag` is not
+    /// empty, it must match the stored subscription.
     ///
     /// # Errors
-    /// As [`Self::create_subscription`], or if there is no such subscription.
+    /// Fails like [`Self::create_subscription`], or if the subscription does not exist.
     pub async fn update_subscription(
         &self,
         tenant: Tenant,
@@ -193,10 +192,10 @@ impl Control {
         }
     }
 
-    /// Deletes a subscription, and cancels what is pending.
+    /// Deletes a subscription and cancels its pending deliveries.
     ///
     /// # Errors
-    /// If there is no such subscription, it is not as `etag` says, or the catalog refuses the change.
+    /// Fails if the subscription does not exist, `etag` does not match, or the catalog rejects the change.
     pub async fn delete_subscription(
         &self,
         tenant: Tenant,
@@ -211,10 +210,10 @@ impl Control {
         Ok(DeletedSubscription { cancelled, reconciling })
     }
 
-    /// Stops the deliveries of a subscription, or starts them again where they stopped.
+    /// Pauses a subscription, or resumes it from where it was paused.
     ///
     /// # Errors
-    /// As [`Self::delete_subscription`].
+    /// See [`Self::delete_subscription`].
     pub async fn set_paused(
         &self,
         tenant: Tenant,
@@ -227,10 +226,10 @@ impl Control {
         Ok(self.in_effect(changed).await)
     }
 
-    /// Lets a subscription begin anew at `start`, which delivers events again or passes over them. What is pending is cancelled.
+    /// Restarts a subscription at `start`, to replay or skip events. Cancels pending deliveries.
     ///
     /// # Errors
-    /// As [`Self::delete_subscription`], or if the log is not kept or not written at `start`.
+    /// Fails like [`Self::delete_subscription`], or if `start` is outside the retained log.
     pub async fn seek_subscription(
         &self,
         tenant: Tenant,
@@ -244,15 +243,15 @@ impl Control {
         Ok(self.in_effect(catalog.seek_subscription(tenant, stored.id, start).await?).await)
     }
 
-    /// The subscription as changed, once its partitions have the change or the time for it is over.
+    /// Returns the subscription's status once its partitions have applied the change, or after a timeout.
     async fn in_effect(&self, changed: Arc<Subscription>) -> SubscriptionStatus {
         let reconciling = !self.reconciled(changed.account, changed.id).await;
         SubscriptionStatus { subscription: changed, reconciling }
     }
 
-    /// Waits until the partitions of the account have the newest state of the subscription; whether they do.
+    /// Waits for the account's partitions to apply the subscription's latest state. Returns whether they did.
     async fn reconciled(&self, account: AccountId, id: SubscriptionId) -> bool {
-        // A damaged partition never confirms: waiting for it would only delay the same answer.
+        // A corrupt partition never confirms, so waiting for it would only delay the same response.
         self.queries().damage(account).is_none() && self.delivery.reconciled(account, id).await.is_ok()
     }
 
@@ -269,7 +268,8 @@ fn new_subscription(account: &AccountView, sink: SinkId, settings: SubscriptionS
     NewSubscription { name, description, sink, types, includes_subaccounts, drains_old_sink }
 }
 
-/// Refuses a wildcard that chooses a type anew which could not be named. Not a rule of the catalog, whose log may hold such wildcards.
+/// Rejects a wildcard that newly matches a type that could not be selected by name. The catalog cannot enforce this,
+/// because its log may already contain such wildcards.
 fn check_wildcards(
     account: &AccountView,
     new: &NewSubscription,
@@ -301,8 +301,7 @@ fn check_wildcards(
     Ok(())
 }
 
-/// The selector with the version that it stands for at this time. The catalog refuses types and versions that do not
-/// exist.
+/// Resolves the selector to a concrete version. The catalog rejects unknown types and versions later.
 fn resolved(account: &AccountView, Selector { event_type, version }: Selector) -> SubscribedType {
     let latest = || Some(account.schema_of(account.event_type(&event_type)?)?.latest_version());
     let schema_version = match version {
