@@ -1,4 +1,4 @@
-//! Tenants, and the partitions their events go to.
+//! Accounts and the partitions that store their events.
 
 use fanfare_model::{AccountId, KeyHash, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -12,22 +12,22 @@ pub struct Account {
     pub name: String,
     pub shard: Shard,
     pub created: Timestamp,
-    /// The account that this is a subaccount of.
+    /// The parent account, if this is a subaccount.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<AccountId>,
 }
 
-/// The partitions of `events` that an account's events go to, in routing order. Never empty.
+/// The partitions of the `events` stream that store an account's events, in routing order. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Shard {
-    /// Raised when the list changes; an append under an older epoch is refused.
+    /// Incremented when the list changes. Appends with an older epoch are rejected.
     pub epoch: u32,
     pub partitions: Vec<u16>,
 }
 
 impl Shard {
-    /// The partition of a key: stays the same for as long as the epoch does.
+    /// Returns the partition for `key`. The mapping is stable within an epoch.
     #[must_use]
     pub fn route(&self, key: KeyHash) -> u16 {
         let count = self.partitions.len() as u64;

@@ -1,4 +1,4 @@
-//! API keys as the catalog keeps them: whose they are, what they may do, and until when.
+//! Stored API keys: their owner, role and expiry.
 
 use std::fmt;
 
@@ -7,13 +7,13 @@ use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
-/// Rights of a key.
+/// The permissions of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// An admin of its own account, who also makes accounts and has the keys of every account.
+    /// An admin of its own account that can also create accounts and manage every account's keys.
     Operator,
-    /// Everything in its own account, its keys included.
+    /// Has full access to its own account, including its keys.
     Admin,
     /// Publishes events.
     Publisher,
@@ -22,7 +22,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// True if `other` has no right that this role lacks.
+    /// Returns whether this role has every permission of `other`.
     #[must_use]
     pub fn covers(self, other: Self) -> bool {
         match self {
@@ -43,7 +43,7 @@ impl Role {
     }
 }
 
-/// A key of an account. Of its secret there is enough to recognise it, not to make it, unless it signs webhooks.
+/// An API key. Only a hash of the secret is stored, unless the key signs webhooks.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ApiKey {
@@ -55,20 +55,20 @@ pub struct ApiKey {
     #[serde(with = "crate::hex_array")]
     pub secret_hash: [u8; 32],
     pub created: Timestamp,
-    /// From then on the key is refused. A rotation brings it forward to the end of the overlap.
+    /// When the key expires. Rotation moves this earlier, to the end of the overlap period.
     pub expires: Option<Timestamp>,
-    /// Holds whatever a clock says.
+    /// When the key was revoked. Revocation takes effect regardless of clock skew.
     pub revoked: Option<Timestamp>,
-    /// The key that a rotation made in the place of this one.
+    /// The key that replaced this one in a rotation.
     pub successor: Option<KeyId>,
-    /// The key's text, of one that signs the webhooks that sign as their account.
+    /// The full key, if it is used to sign the account's webhooks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signing_secret: Option<Secret>,
     pub revision: u64,
 }
 
 impl ApiKey {
-    /// Time at which the key ended, if it has by `now`.
+    /// Returns when the key expired or was revoked, or `None` if it is still valid at `now`.
     #[must_use]
     pub fn ended(&self, now: Timestamp) -> Option<Timestamp> {
         self.revoked.or_else(|| self.expires.filter(|expires| *expires <= now))
@@ -79,7 +79,7 @@ impl ApiKey {
         self.ended(now).is_none()
     }
 
-    /// True if the key goes on until somebody ends it.
+    /// Returns whether the key stays valid until it is revoked or rotated.
     pub(crate) fn is_lasting(&self) -> bool {
         self.revoked.is_none() && self.expires.is_none()
     }

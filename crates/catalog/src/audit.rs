@@ -1,11 +1,11 @@
-//! Audit records: who changed what, as it was before and after. A record is made by the command that it tells of, and waits in
-//! its account until it is in the audit log (a transactional outbox).
+//! Audit records: who changed what, with the state before and after. The command that makes a change also creates its
+//! record, which is queued in the account until it is written to the audit log (a transactional outbox).
 
 use fanfare_model::{AccountId, KeyId, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The caller of a change.
+/// The caller that made a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Actor {
@@ -13,11 +13,11 @@ pub struct Actor {
     pub key: KeyId,
 }
 
-/// One change of one object. Holds no secret.
+/// A change to one object. Contains no secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuditRecord {
-    /// Rises from record to record, across accounts; 0 of a request that the catalog does not see.
+    /// A sequence number that increases across all accounts. 0 for requests that bypass the catalog.
     pub number: u64,
     pub time: Timestamp,
     pub actor: Actor,
@@ -27,10 +27,10 @@ pub struct AuditRecord {
     pub kind: String,
     /// The object's id or name.
     pub name: String,
-    /// None of an object that was created.
+    /// `None` if the object was created.
     pub before: Option<Value>,
-    /// None of an object that was deleted.
+    /// `None` if the object was deleted.
     pub after: Option<Value>,
-    /// Records right before this one that found no room.
+    /// The number of records dropped immediately before this one because the outbox was full.
     pub omitted: u64,
 }

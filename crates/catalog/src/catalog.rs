@@ -1,4 +1,4 @@
-//! The handle on the replicated catalog: opening, reading, proposing.
+//! The [`Catalog`] handle: opening the replicated catalog, reading it and proposing changes.
 
 mod assignment;
 mod changes;
@@ -30,8 +30,8 @@ use crate::{
 };
 
 const GROUP: GroupId = GroupId::Catalog;
-/// A checkpoint is the whole catalog in one piece. The view on disk follows every change at the price of that change,
-/// so checkpoints only have to bound how long a start without a view takes.
+/// A checkpoint rewrites the whole catalog, whereas the stored view is updated incrementally. Checkpoints are therefore
+/// needed only to bound the startup time when there is no stored view.
 const CHECKPOINT_INTERVAL_MS: u64 = 600_000;
 const SEGMENT_BYTES: u64 = 4 << 20;
 const LEADER_WAIT: Duration = Duration::from_secs(30);
@@ -39,16 +39,17 @@ const LEADER_WAIT: Duration = Duration::from_secs(30);
 /// The configuration of the catalog.
 #[derive(Clone, Debug)]
 pub struct CatalogOptions {
-    /// The first members of the catalog's group, the same at each node. Replica and broker of a founder have the number of
-    /// its node. A node that is not among them joins a group that stands. Empty: this node is the only one.
+    /// The initial members of the catalog's Raft group, identical on every node. An initial member's replica ID and
+    /// broker ID equal its node number. A node that is not listed joins the existing group. Empty in a single-node
+    /// deployment.
     pub founders: Vec<Member>,
-    /// Size of one version's document.
+    /// The maximum size of one schema document.
     pub schema_bytes_max: u64,
-    /// Number of partitions of the stream `events`.
+    /// The number of partitions in the `events` stream.
     pub partitions: u16,
-    /// Entries between ordinary snapshots.
+    /// The number of log entries between periodic snapshots.
     pub snapshot_entries: u64,
-    /// Keys of what is written to disk; those of every node.
+    /// The keys for encryption at rest. Must be the same on every node.
     pub encryption_keys: EncryptionKeys,
 }
 
@@ -64,10 +65,10 @@ impl Default for CatalogOptions {
     }
 }
 
-/// Origin of the state of this start.
+/// How the state was recovered at startup.
 #[derive(Clone, Debug)]
 pub(crate) struct StartReport {
-    /// Commands applied from the log, without those that checkpoint or view contained.
+    /// The number of commands replayed from the log, excluding those already in the checkpoint or stored view.
     entries_replayed: u64,
     view: ViewStart,
 }
@@ -89,9 +90,9 @@ impl StartReport {
 #[derive(Clone)]
 pub struct Catalog {
     shared: Arc<Shared>,
-    /// Conditions of the changes that this handle makes.
+    /// The preconditions for changes made through this handle.
     conditions: Option<Conditions>,
-    /// Their caller; none of the node's own changes.
+    /// The caller to record in the audit log. `None` for the node's own changes.
     actor: Option<Actor>,
 }
 
@@ -99,7 +100,7 @@ struct Shared {
     changes: ChangeProposer,
     options: CatalogOptions,
     environment: Environment,
-    /// This node; set before the catalog is handed out.
+    /// This node's ID. Set before [`Catalog::open`] returns.
     broker: OnceLock<BrokerId>,
     views: watch::Receiver<Arc<View>>,
     #[cfg(test)]
@@ -111,12 +112,13 @@ struct Shared {
 }
 
 impl Catalog {
-    /// Returns when the group has a leader and everything that was acknowledged is applied here: of several founders a
-    /// majority has to be there, for which this waits. `storage` holds the view, which is built again whenever it is
-    /// missing, stale or damaged.
+    /// Opens the catalog, and waits until the group has a leader and all acknowledged changes are applied locally. In a
+    /// cluster, this waits for a quorum. `storage` holds the stored view, which is rebuilt if it is missing, stale or
+    /// corrupt.
     ///
     /// # Errors
-    /// If the log or the group does not open, a node that is alone does not lead in time, or `storage` cannot be written.
+    /// Fails if the log or the group cannot be opened, a single node does not become leader in time, or `storage` is
+    /// not writable.
     pub async fn open(host: &Host, storage: ViewStorage, options: CatalogOptions) -> Result<Self, OpenError> {
         let environment = host.environment().clone();
         let identity = host.store().identity();
@@ -183,59 +185,60 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// This node.
+    /// Returns this node's ID.
     ///
     /// # Panics
-    /// Never of a catalog that [`Self::open`] returned.
+    /// Never panics on a catalog returned by [`Self::open`].
     #[must_use]
     pub fn broker(&self) -> BrokerId {
         *self.shared.broker.get().expect("opening registers the broker")
     }
 
-    /// The members of the catalog's own group; replica and node have the same number.
+    /// Returns the members of the catalog's Raft group. Replica IDs equal node IDs.
     #[must_use]
     pub fn members(&self) -> GroupMembership {
         self.shared.changes.group.members()
     }
 
-    /// The newest view.
+    /// Returns the latest view.
     #[must_use]
     pub fn view(&self) -> Arc<View> {
         self.shared.views.borrow().clone()
     }
 
-    /// Watches the view. A view that is replaced before the watcher looks is skipped.
+    /// Subscribes to view changes. A slow receiver skips intermediate views.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<View>> {
         self.shared.views.clone()
     }
 
-    /// The caller of `Authorization: Bearer KEY`; none for a text that is no live key. Constant-time in the secret.
+    /// Returns the tenant for a valid bearer key, or `None`. The secret is compared in constant time.
     #[must_use]
     pub fn authenticate(&self, key: &str) -> Option<Tenant> {
         key::authenticate(&self.shared.views.borrow(), key, self.now())
     }
 
-    /// False once the key of `tenant` is revoked or has expired.
+    /// Returns `false` once the tenant's key has expired or been revoked.
     #[must_use]
     pub fn is_live(&self, tenant: Tenant) -> bool {
         self.shared.views.borrow().key(tenant.key()).is_some_and(|key| key.is_live(self.now()))
     }
 
-    /// A handle whose changes are one request of `tenant`: with the same request they are made once, within 24 h and the
-    /// account's last 1,000 requests; a repeat is answered with the object of the first, as it is then.
+    /// Returns a handle whose changes are idempotent. A retry of the request returns the current state of the object
+    /// that the first attempt affected. Request IDs are retained for 24 hours, up to 1,000 per account.
     #[must_use]
     pub fn for_request(&self, tenant: Tenant, request: RequestId) -> Self {
         self.with_conditions(tenant, |conditions| conditions.request = Some(request))
     }
 
-    /// A handle that deletes, pauses and resumes only what stands at `revision`.
+    /// Returns a handle that deletes, pauses or resumes an object only if it is at `revision`.
     #[must_use]
     pub fn expecting(&self, tenant: Tenant, revision: u64) -> Self {
         self.with_conditions(tenant, |conditions| conditions.expected_revision = Some(revision))
     }
 
-    /// A handle whose changes are in the audit log under the key of `tenant`, like every change that names a tenant.
+    /// Returns a handle whose changes are attributed to the tenant's key in the audit log. Methods that take a tenant
+    /// do this automatically.
     #[must_use]
     pub fn by(&self, tenant: Tenant) -> Self {
         Self { actor: Some(Actor { account: tenant.account(), key: tenant.key() }), ..self.clone() }
@@ -249,7 +252,7 @@ impl Catalog {
         Self { conditions: Some(conditions), ..self.clone() }
     }
 
-    /// True if this handle's request was carried out before, so that its conditions are not to be looked at again.
+    /// Returns whether this handle's request was already executed. If so, its preconditions must not be checked again.
     #[must_use]
     pub fn is_repeat(&self) -> bool {
         let Some(Conditions { account, request: Some(request), .. }) = &self.conditions else { return false };
@@ -264,7 +267,7 @@ impl Catalog {
         &self.shared.report
     }
 
-    /// Stops the group and writes the last change to the view.
+    /// Stops the group and flushes the stored view.
     pub async fn shutdown(&self) {
         let Shared { changes, tasks, stop, .. } = &*self.shared;
         let drained = members::replicas_on(&self.view().cluster.drained);
@@ -275,13 +278,13 @@ impl Catalog {
         tasks.wait().await;
     }
 
-    /// True if this node makes the changes, so that its catalog shows all that were acknowledged.
+    /// Returns whether this node is the catalog leader, and therefore has every acknowledged change.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.shared.changes.group.leads()
     }
 
-    /// The node that makes the changes; none during an election.
+    /// Returns the catalog leader, or `None` during an election.
     #[must_use]
     pub fn leader(&self) -> Option<BrokerId> {
         let role = *self.shared.changes.group.role().borrow();
@@ -292,30 +295,30 @@ impl Catalog {
         }
     }
 
-    /// Gives the leadership of the catalog's group to the replica on `to`.
+    /// Transfers leadership of the catalog's group to the node `to`.
     ///
     /// # Errors
-    /// If this node does not lead, or the other one cannot take over at once.
+    /// Fails if this node is not the leader, or the target cannot take over immediately.
     pub async fn offer_leadership(&self, to: BrokerId) -> Result<(), LeadershipError> {
         self.shared.changes.group.offer_leadership(ReplicaId(to.0)).await
     }
 
-    /// This node's part in the catalog's group.
+    /// Returns the state of this node's replica in the catalog's group.
     #[must_use]
     pub fn role(&self) -> watch::Receiver<Role> {
         self.shared.changes.group.role()
     }
 
-    /// Returns when this node's catalog shows every change that was acknowledged before the call, through whatever node.
-    /// Free at the leader.
+    /// Waits until this node has applied every change that any node acknowledged before the call. Costs nothing on the
+    /// leader.
     ///
     /// # Errors
-    /// [`ChangeError::Unavailable`] if no leader answers within 2 s.
+    /// [`ChangeError::Unavailable`] if no leader responds within 2 seconds.
     pub async fn ensure_linearizable(&self) -> Result<(), ChangeError> {
         self.shared.changes.ensure_linearizable().await
     }
 
-    /// Upper bound of the age of an acknowledged change that this node does not know.
+    /// Returns an upper bound on the age of any acknowledged change that this node has not applied.
     #[must_use]
     pub fn staleness(&self) -> Duration {
         if self.leads() { Duration::ZERO } else { self.shared.changes.current_at.lock().elapsed() }
@@ -330,7 +333,7 @@ impl Catalog {
         self.shared.changes.group.read(|machine| machine.state.clone())
     }
 
-    /// Makes one change. Answers when the change is applied and `view` shows it.
+    /// Proposes a change, and waits until it is applied and visible in `view`.
     async fn change(&self, change: Change) -> Result<Changed, ChangeError> {
         let command = Command::new(self.now(), change).under(self.conditions.clone()).by(self.actor);
         self.shared.changes.make(&command).await
@@ -363,13 +366,13 @@ async fn open_group(
             role.wait_for(|role| matches!(role, Role::Leader { .. } | Role::Follower { .. } | Role::Failed));
         match time::timeout(LEADER_WAIT, decided).await.map(|role| role.map(|role| *role)) {
             Ok(Ok(Role::Failed) | Err(_)) => return Err(failed()),
-            // A leader has applied the first entry of its term, so every earlier entry too.
+            // A leader has applied the first entry of its term, and therefore all earlier entries.
             Ok(Ok(_)) if group.ensure_linearizable().await.is_ok() => return Ok(group),
             Ok(Ok(_)) => time::sleep(RETRY).await,
             Err(_) if is_alone => return Err(OpenError::NoLeader { waited_s: LEADER_WAIT.as_secs() }),
-            Err(_) => tracing::warn!(
-                "the catalog has no leader: waiting for a majority of the cluster's nodes"
-            ),
+            Err(_) => {
+                tracing::warn!("the catalog has no leader: waiting for a majority of the cluster's nodes")
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Changes on their way into the catalog's log: proposed here, or through the leader on another node.
+//! Proposes changes to the catalog's log, either locally or by forwarding them to the leader.
 //!
-//! The leader gets the encoded command and answers with its place in the log. The reply comes from this node's own machine,
-//! which applies the same command: so whoever has the reply finds the change here.
+//! The leader receives the encoded command and responds with its log index. The reply itself comes from the local state
+//! machine when it applies that command, so callers can read their own writes.
 //!
 //! ```text
 //! answer  version u8 | 0 applied, index u64 | 1 not made | 2 unknown
@@ -29,28 +29,28 @@ use crate::{
 };
 
 const VERSION: u8 = 1;
-/// Longest wait of a call for a leader.
+/// How long a call waits for a leader.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
 const CHANGE_WAIT: Duration = Duration::from_secs(10);
-/// Pause before a leader that did not answer is looked for again.
+/// The delay before retrying after the leader failed to respond.
 pub(crate) const RETRY: Duration = Duration::from_millis(20);
 
-/// Cheap to clone.
+/// Proposes changes on behalf of this node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ChangeProposer {
     pub(crate) group: Group<Machine>,
     pub(crate) views: watch::Receiver<Arc<View>>,
     pub(crate) applied: watch::Receiver<machine::Applied>,
     pub(crate) keys: EncryptionKeys,
-    /// Every change that was acknowledged before this moment is applied here.
+    /// Every change acknowledged before this instant has been applied locally.
     pub(crate) current_at: Arc<Mutex<time::Instant>>,
 }
 
 impl ChangeProposer {
-    /// Returns when every change that was acknowledged before the call is applied here.
+    /// Waits until every change acknowledged before the call is applied locally.
     ///
     /// # Errors
-    /// [`ChangeError::Unavailable`] if no leader answers in time.
+    /// [`ChangeError::Unavailable`] if no leader responds in time.
     pub(crate) async fn ensure_linearizable(&self) -> Result<(), ChangeError> {
         let asked_at = time::Instant::now();
         let current = async {
@@ -67,13 +67,13 @@ impl ChangeProposer {
         time::timeout(ELECTION_WAIT, current).await.unwrap_or(Err(ChangeError::Unavailable))
     }
 
-    /// Makes a change. Returns when the change is applied here and the view shows it.
+    /// Proposes a change, and waits until it is applied locally and visible in the view.
     pub(crate) async fn make(&self, command: &Command) -> Result<Changed, ChangeError> {
         let until = time::Instant::now() + ELECTION_WAIT;
         loop {
             self.ensure_linearizable().await?;
             command.check_supported_by(&self.views.borrow().cluster)?;
-            // A change that is refused now is not worth an entry. It is checked again when it is applied.
+            // Do not log a change that would be rejected now. It is validated again when it is applied.
             let expected = self.group.read(|machine| machine.state.clone()).dry_run(command)?;
             if planted(Bug::ChangeBeforeCommit) {
                 drop(time::timeout(Duration::ZERO, self.propose(command)).await);
@@ -81,7 +81,7 @@ impl ChangeProposer {
             }
             let changed = time::timeout(CHANGE_WAIT, self.propose(command));
             match changed.await.unwrap_or(Err(ChangeError::Unknown)) {
-                // Certainly not made: the leader has just changed.
+                // The leader has just changed and the command was not appended, so a retry is safe.
                 Err(ChangeError::Unavailable) if time::Instant::now() < until => time::sleep(RETRY).await,
                 answer => return answer,
             }
@@ -113,11 +113,11 @@ impl ChangeProposer {
         let mut applied = self.applied.clone();
         let here = applied.wait_for(|applied| applied.position.index >= index).await;
         drop(here.map_err(|_| ChangeError::Unknown)?);
-        // None if a snapshot took the place of the command.
+        // `None` if the command arrived as part of a snapshot.
         self.group.read(|machine| machine.reply_to(index)).unwrap_or(Err(ChangeError::Unknown))
     }
 
-    /// Makes the changes that other nodes send here, until `stop`.
+    /// Proposes the changes that other nodes forward to this one, until `stop`.
     pub(crate) async fn serve(
         self,
         mut requests: mpsc::Receiver<ForwardedRequest>,
@@ -140,7 +140,7 @@ async fn carry_out(
     encoded: Bytes,
 ) -> Result<u64, ChangeError> {
     let Role::Leader { term } = *group.role().borrow() else { return Err(ChangeError::Unavailable) };
-    // A command that this program cannot read would end the group on every node.
+    // Logging a command that this binary cannot decode would stop the group on every node.
     let refused = |error: &(dyn std::error::Error + 'static)| {
         tracing::error!(error, "rejected an unreadable catalog change from another node");
         ChangeError::Unavailable
@@ -158,7 +158,7 @@ async fn propose_in(
 ) -> Result<Applied<Reply>, ChangeError> {
     let payload = Payload::new(vec![encoded]);
     let proposal = Proposal { kind: COMMAND, count: 0, time_ms: command.time.0, payload };
-    // A proposal that is refused here was not appended.
+    // A proposal that is rejected here was not appended.
     let pending = group.propose(term, proposal).await.map_err(|_| ChangeError::Unavailable)?;
     pending.applied().await.map_err(|error| match error {
         ProposeError::NotLeader { .. } | ProposeError::TermEnded => ChangeError::Unavailable,

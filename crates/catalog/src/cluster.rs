@@ -1,4 +1,4 @@
-//! The cluster's part of the catalog: its brokers, the replicas of its partitions, and its settings.
+//! Cluster metadata: nodes, partition replicas and settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,29 +7,29 @@ use serde::{Deserialize, Serialize};
 
 use crate::{FORMAT_VERSION, Feature};
 
-/// Brokers, replicas and settings at one revision.
+/// The nodes, replicas and settings at one revision.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterView {
     /// The format version that every node supports. It determines which [`Feature`]s may be used, and never decreases.
     pub format_version: u32,
-    /// Limits of every account that has none of its own.
+    /// The default account limits.
     pub limits: AccountLimits,
-    /// By account; those without any are not listed.
+    /// Per-account overrides. Accounts without overrides are omitted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub own_limits: BTreeMap<AccountId, OwnLimits>,
     pub brokers: BTreeMap<BrokerId, Broker>,
-    /// Brokers that lead nothing while another can.
+    /// Drained nodes, which lead a partition only if no other node can.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub drained: BTreeSet<BrokerId>,
-    /// Brokers whose place another has taken. None of them may come back: it would vote a second time.
+    /// Nodes that have been replaced. They must never rejoin, because they could vote twice.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub replaced: BTreeSet<BrokerId>,
     /// Ordered by partition and broker; at most one per pair.
     pub replicas: Vec<PlacedReplica>,
 }
 
-/// The most objects that one account may have.
+/// The resource limits of an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccountLimits {
@@ -37,21 +37,21 @@ pub struct AccountLimits {
     pub subscriptions_max: u64,
     pub event_types_max: u64,
     pub schemas_max: u64,
-    /// Bytes of the documents of all versions of all schemas.
+    /// The total size of all versions of all schemas, in bytes.
     pub schema_documents_bytes_max: u64,
-    /// Published in a second; [`Self::UNLIMITED`] is no limit.
+    /// The maximum publish rate in events per second, or [`Self::UNLIMITED`].
     #[serde(default = "unlimited", skip_serializing_if = "is_unlimited")]
     pub events_per_second_max: u64,
-    /// Likewise.
+    /// The maximum publish rate in bytes per second, or [`Self::UNLIMITED`].
     #[serde(default = "unlimited", skip_serializing_if = "is_unlimited")]
     pub bytes_per_second_max: u64,
-    /// Bytes of events within their retention; likewise.
+    /// The maximum size of retained events in bytes, or [`Self::UNLIMITED`].
     #[serde(default = "unlimited", skip_serializing_if = "is_unlimited")]
     pub retained_bytes_max: u64,
     pub subaccounts_max: u64,
 }
 
-/// The limits that an operator gave one account; what is none is as for every account.
+/// An operator's limit overrides for one account. `None` uses the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OwnLimits {
@@ -71,26 +71,27 @@ pub struct OwnLimits {
 #[serde(deny_unknown_fields)]
 pub struct Broker {
     pub id: BrokerId,
-    /// Drawn when the broker's data directory was made. Zeros of a broker that is expected in another's place.
+    /// Generated randomly when the node's data directory is created. All zeros for a replacement that has not joined
+    /// yet.
     #[serde(with = "crate::hex_array")]
     pub incarnation: [u8; 16],
-    /// Address for its peers; empty of a broker without peers.
+    /// The peer address. Empty in a single-node deployment.
     pub address: String,
     pub registered: Timestamp,
 }
 
-/// One replica of a partition and the broker that keeps it.
+/// A partition replica and the node that hosts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PlacedReplica {
     pub partition: PartitionId,
     pub broker: BrokerId,
-    /// The log index of the command that placed it, so never used again.
+    /// The log index of the command that placed the replica, so IDs are never reused.
     pub id: ReplicaId,
-    /// True if the partition's group stood already: the replica is none of its founders.
+    /// Whether the replica joins an existing group instead of being an initial member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joins: bool,
-    /// True if an operator chose it to lead, in the place of the one whose turn it is.
+    /// Whether an operator chose this replica as the preferred leader, overriding the default assignment.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub preferred: bool,
 }
@@ -98,7 +99,7 @@ pub struct PlacedReplica {
 impl AccountLimits {
     pub const UNLIMITED: u64 = u64::MAX;
 
-    /// With `own` in the place of these, where it has any.
+    /// Returns these limits with the overrides in `own` applied.
     #[must_use]
     pub fn with(self, own: OwnLimits) -> Self {
         Self {
@@ -134,7 +135,7 @@ impl From<AccountLimits> for OwnLimits {
 }
 
 impl Broker {
-    /// False while nobody has taken the place that the broker is expected in.
+    /// Returns `false` for a replacement node that has not joined yet.
     #[must_use]
     pub fn has_joined(&self) -> bool {
         self.incarnation != [0; 16]
@@ -148,25 +149,25 @@ impl ClusterView {
         feature.version() <= self.format_version
     }
 
-    /// False if the cluster has been raised above this program: it could not read what the others write.
+    /// Returns whether this binary supports the cluster's format version.
     pub(crate) fn is_readable(&self) -> bool {
         self.format_version <= FORMAT_VERSION
     }
 
-    /// The broker with this data directory.
+    /// Returns the node with the given data directory.
     #[must_use]
     pub fn broker_of(&self, incarnation: [u8; 16]) -> Option<&Broker> {
         self.brokers.values().find(|broker| broker.incarnation == incarnation)
     }
 
-    /// The replica of `partition` on `broker`.
+    /// Returns the replica of `partition` on `broker`.
     #[must_use]
     pub fn replica(&self, partition: PartitionId, broker: BrokerId) -> Option<ReplicaId> {
         let index = self.find(partition, broker).ok()?;
         Some(self.replicas[index].id)
     }
 
-    /// The place of the pair in the order of replicas: its own, or the one to insert it at.
+    /// Returns the index of the pair in `replicas`, or the index at which to insert it.
     pub(crate) fn find(&self, partition: PartitionId, broker: BrokerId) -> Result<usize, usize> {
         self.replicas.binary_search_by_key(&(partition, broker), |placed| (placed.partition, placed.broker))
     }

@@ -1,29 +1,29 @@
-//! Changes that operators make in the cluster while it runs.
+//! Changes that operators make to a running cluster.
 
 use fanfare_model::{AccountId, BrokerId, PartitionId};
 use serde::{Deserialize, Serialize};
 
 use crate::{Broker, ChangeError, ClusterView, ObjectKind, OwnLimits};
 
-/// One change of the cluster. Making it again changes nothing.
+/// An idempotent change to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ClusterChange {
-    /// The broker is to lead nothing while another can; it goes on replicating and voting. Refused of the last that is not
-    /// drained.
+    /// Moves leadership away from the node whenever another node can lead. The node continues to replicate and vote.
+    /// Rejected for the last undrained node.
     Drain { broker: BrokerId },
-    /// The broker may lead again.
+    /// Allows the node to lead again.
     Undrain { broker: BrokerId },
-    /// The broker is to lead the partition whenever it can, in the place of the one whose turn it is.
+    /// Makes the node the partition's preferred leader, overriding the default assignment.
     PreferLeader { partition: PartitionId, broker: BrokerId },
-    /// The account has these limits of its own, and no others. What it has above them stays.
+    /// Replaces the account's limit overrides. Existing objects above the new limits are kept.
     OwnLimits { account: AccountId, limits: OwnLimits },
-    /// Every member reads this format version, so all may write it. A lower one changes nothing.
+    /// Raises the cluster format version. Every member must support it. A lower version has no effect.
     Upgrade { format_version: u32 },
 }
 
 impl ClusterChange {
-    /// The cluster as it is after the change.
+    /// Returns the cluster with the change applied.
     pub(crate) fn made_in(self, cluster: &ClusterView) -> Result<ClusterView, ChangeError> {
         let mut changed = cluster.clone();
         match self {

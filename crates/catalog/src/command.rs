@@ -1,7 +1,7 @@
-//! Commands, the replicated changes: versioned JSON, one object per log entry.
+//! Replicated commands, encoded as one versioned JSON object per log entry.
 //!
-//! A command carries all that applying it needs, so that every replica and every replay comes to the same state:
-//! the time and fresh identifiers.
+//! A command carries all of its nondeterministic inputs, such as the time and new IDs, so that every replica and every
+//! replay reaches the same state.
 
 use std::collections::BTreeMap;
 
@@ -16,32 +16,32 @@ use crate::{
     NewSink, NewSubscription, RequestId, Role,
 };
 
-/// One change, at one time.
+/// A change and its timestamp.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Command {
     /// The cluster format version that the change requires.
     #[serde(rename = "v")]
     version: u32,
-    /// The proposer's clock; a state's time never goes back.
+    /// The time on the proposer's clock. The state's time never decreases, even if this does.
     pub(crate) time: Timestamp,
     pub(crate) change: Change,
-    /// Conditions of the caller; none in commands of the node itself.
+    /// The caller's preconditions. `None` for the node's own commands.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) conditions: Option<Conditions>,
-    /// The caller, of a change that is audited.
+    /// The caller, if the change is audited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) actor: Option<Actor>,
 }
 
-/// Conditions under which a caller's change is made.
+/// The preconditions for a caller's change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Conditions {
     pub(crate) account: AccountId,
-    /// Revision of the object that is deleted, paused or resumed; none takes any.
+    /// The expected revision of the object to delete, pause or resume. `None` matches any.
     pub(crate) expected_revision: Option<u64>,
-    /// Makes a repeat of the same request change nothing.
+    /// Makes the request idempotent.
     pub(crate) request: Option<RequestId>,
 }
 
@@ -53,7 +53,7 @@ pub(crate) enum Change {
     DeleteAccount {
         account: AccountId,
     },
-    /// An account and its key, only if the catalog has no account yet.
+    /// Creates the first account and its key. Applies only if the catalog has no accounts.
     Bootstrap {
         account: NewAccount,
         key: KeyRecord,
@@ -66,7 +66,7 @@ pub(crate) enum Change {
         account: AccountId,
         id: KeyId,
         successor: KeyRecord,
-        /// Until then both are valid; none revokes the old one.
+        /// Both keys are valid until this time. `None` revokes the old key immediately.
         overlap_ends: Option<Timestamp>,
     },
     RevokeKey {
@@ -152,19 +152,19 @@ pub(crate) enum Change {
         start: StartAt,
     },
     RegisterBroker(NewBroker),
-    /// Another broker is to take the place of this one.
+    /// Replaces a node with a new one.
     ReplaceBroker {
         broker: BrokerId,
-        /// Where the other is going to listen.
+        /// The address that the replacement will listen on.
         address: String,
     },
-    /// A broker has lost its replica of a partition, and makes another.
+    /// Replaces a partition replica that a node has lost.
     ReplaceReplica {
         partition: PartitionId,
         broker: BrokerId,
         lost: ReplicaId,
     },
-    /// The broker that is expected under this number has come.
+    /// Records that the replacement node with this ID has joined.
     JoinBroker {
         broker: BrokerId,
         #[serde(with = "crate::hex_array")]
@@ -178,10 +178,10 @@ pub(crate) enum Change {
         broker: BrokerId,
         partitions: Vec<PartitionId>,
     },
-    /// For every account without its own.
+    /// Sets the default account limits.
     SetLimits(AccountLimits),
     Cluster(ClusterChange),
-    /// The audit records of each account up to this number are in the audit log.
+    /// Records that each account's audit records, up to the given number, have been written to the audit log.
     AuditWritten(BTreeMap<AccountId, u64>),
     /// Does nothing, but requires [`Feature::Future`].
     #[cfg(test)]
@@ -265,9 +265,9 @@ fn stream_feature(stream: Stream) -> Feature {
 pub(crate) struct NewAccount {
     pub(crate) id: AccountId,
     pub(crate) name: String,
-    /// Number of partitions of the stream `events`.
+    /// The number of partitions in the `events` stream.
     pub(crate) partitions: u16,
-    /// The account that it is a subaccount of.
+    /// The parent account, for a subaccount.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) parent: Option<AccountId>,
 }
@@ -278,7 +278,7 @@ pub(crate) struct NewBroker {
     #[serde(with = "crate::hex_array")]
     pub(crate) incarnation: [u8; 16],
     pub(crate) address: String,
-    /// The number of one of the first members; none of a broker that joins later.
+    /// The node number of an initial member. `None` for a node that joins later.
     pub(crate) founder: Option<BrokerId>,
 }
 
@@ -291,7 +291,7 @@ pub(crate) struct KeyRecord {
     pub(crate) secret_hash: [u8; 32],
     pub(crate) role: Role,
     pub(crate) expires: Option<Timestamp>,
-    /// The key's text, of one that signs webhooks.
+    /// The full key, if it signs webhooks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) signing_secret: Option<Secret>,
 }
@@ -304,8 +304,8 @@ pub(crate) struct CreatedSubscription {
     pub(crate) start: StartAt,
 }
 
-/// Stored bytes are no command of this program's format. Skipping them would make this replica differ from those that
-/// understand them, so they fail the group.
+/// A stored command that this binary cannot decode. This stops the group, because skipping the command would make this
+/// replica diverge from those that can decode it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CommandError {
     #[error("requires format version {version}, but this binary supports only up to {FORMAT_VERSION}")]
@@ -321,7 +321,7 @@ impl Command {
         Self { version: change.format_version(), time, change, conditions: None, actor: None }
     }
 
-    /// The command under the conditions of its caller.
+    /// Returns the command with the caller's preconditions attached.
     pub(crate) fn under(self, conditions: Option<Conditions>) -> Self {
         Self { conditions, ..self }
     }
@@ -352,7 +352,7 @@ impl Command {
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CommandError> {
         let malformed = |error: serde_json::Error| CommandError::Malformed(error.to_string());
-        // The version comes first: the rest of a newer command need not parse.
+        // Check the version first, because the rest of a newer command may not parse.
         let Header { version } = serde_json::from_slice(bytes).map_err(malformed)?;
         if version > FORMAT_VERSION {
             return Err(CommandError::Newer { version });

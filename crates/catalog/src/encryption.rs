@@ -1,9 +1,10 @@
-//! Encryption at rest: what the catalog writes to disk holds secrets, and is encrypted with a key that is kept elsewhere.
+//! Encryption at rest. The catalog's files contain secrets, so they are encrypted with a key that is stored separately.
 //!
 //! ```text
 //! encrypted  version u8 = 1 | id of the key [4] | nonce [12] | ChaCha20-Poly1305 (RFC 8439) of the text | tag [16]
 //! ```
-//! A text in clear is JSON and begins with `{`. Both are read, so that a directory changes over while it is used.
+//! Plaintext is JSON and starts with `{`. Both forms can be read, so encryption can be enabled on an existing
+//! directory.
 
 use std::{borrow::Cow, fmt, sync::Arc};
 
@@ -16,11 +17,11 @@ const VERSION: u8 = 1;
 const KEY_BYTES: usize = 32;
 const ID_BYTES: usize = 4;
 const HEADER_BYTES: usize = 1 + ID_BYTES + NONCE_LEN;
-/// In the place of the first key: nothing is encrypted.
+/// Used in place of the first key to disable encryption.
 const NO_KEY: &str = "none";
 
-/// The keys of one cluster: all of them decrypt, and the first one encrypts. Without keys everything is written in clear. Cheap
-/// to clone.
+/// The cluster's encryption keys. The first key encrypts, and any key can decrypt. Without keys, data is written as
+/// plaintext. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct EncryptionKeys {
     keys: Arc<[EncryptionKey]>,
@@ -33,7 +34,7 @@ struct EncryptionKey {
     nonces: Hmac<Sha256>,
 }
 
-/// A text that is no list of keys. Never shows a key.
+/// An invalid key list. The message never includes a key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncryptionKeysError {
     #[error(
@@ -54,11 +55,11 @@ pub enum DecryptionError {
 }
 
 impl EncryptionKeys {
-    /// Reads keys, one to a line; the word `none` in place of the first one leaves what is written in clear. Empty lines and those
-    /// that begin with `#` are passed over.
+    /// Parses one key per line, skipping empty lines and lines that start with `#`. The word `none` in place of the
+    /// first key disables encryption of new data.
     ///
     /// # Errors
-    /// If a line is something else, or there is none.
+    /// Fails if a line is not a key, or if there are no keys.
     pub fn parse(text: &str) -> Result<Self, EncryptionKeysError> {
         let lines = (1..).zip(text.lines().map(str::trim));
         let mut lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).peekable();
@@ -96,7 +97,7 @@ impl EncryptionKeys {
         key.decrypt(nonce, encrypted).map(Cow::Owned).ok_or(DecryptionError::Damaged)
     }
 
-    /// True if `stored` is as [`Self::encrypt`] would write it now.
+    /// Returns whether `stored` is in the form that [`Self::encrypt`] currently writes.
     pub(crate) fn is_current(&self, stored: &[u8]) -> bool {
         match self.encrypting() {
             Some(key) => stored.strip_prefix(&[VERSION]).is_some_and(|rest| rest.starts_with(&key.id)),
@@ -125,7 +126,8 @@ impl EncryptionKey {
         Some(Self { id, cipher, nonces })
     }
 
-    /// The nonce is a MAC of the text, as in RFC 5297: no two texts share one, and the same text gives the same bytes.
+    /// Encrypts `text` deterministically. The nonce is a MAC of the plaintext, as in RFC 5297, so different plaintexts
+    /// never share a nonce.
     fn encrypt(&self, mut text: Vec<u8>) -> Vec<u8> {
         let mut mac = self.nonces.clone();
         mac.update(&text);
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_learns_a_key_before_it_encrypts() {
+    fn key_can_be_distributed_before_encryption_is_enabled() {
         let text = b"{}";
         let (without, learning, using) =
             (EncryptionKeys::default(), keys(&["none", &key(1)]), keys(&[&key(1)]));
@@ -185,21 +187,21 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
+    fn bit_flips_and_truncation_are_detected() {
         let keys = keys(&[&key(1)]);
         let stored = keys.encrypt(br#"{"a":1}"#.to_vec());
         for at in 0..stored.len() {
             let mut flipped = stored.clone();
             flipped[at] ^= 0x80;
             let read = keys.decrypt(&flipped);
-            // A flip of the first byte leaves what cannot be JSON.
+            // Flipping the first byte produces something that cannot be JSON.
             assert!(read.is_err() || (at == 0 && read.as_deref() == Ok(&flipped)), "byte {at}: {read:?}");
             assert!(at == 0 || keys.decrypt(&stored[..at]).is_err(), "{at} bytes");
         }
     }
 
     #[test]
-    fn a_text_without_keys_is_refused_and_never_shown() {
+    fn invalid_key_list_is_rejected_without_being_echoed() {
         let parse = |text: &str| EncryptionKeys::parse(text).unwrap_err();
         assert_eq!(parse("# none yet\n"), EncryptionKeysError::Empty);
         let short = BASE64_STANDARD.encode([7; 31]);

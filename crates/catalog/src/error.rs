@@ -1,4 +1,4 @@
-//! Errors of changes to the catalog and of opening it.
+//! Errors from changing or opening the catalog.
 
 use std::{fmt, io, path::PathBuf};
 
@@ -6,7 +6,7 @@ use fanfare_model::{BrokerId, KeyId};
 
 use crate::ViewStoreError;
 
-/// A change was not made, or its outcome is unknown.
+/// A change was rejected, or its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     #[error("{kind} {name} does not exist")]
@@ -19,28 +19,28 @@ pub enum ChangeError {
     /// `field` is the API's field path, such as `sink.webhook.destination`.
     #[error("{field}: {problem}")]
     Invalid { field: String, problem: String },
-    /// `revision` is the stored one.
+    /// The expected revision did not match. `revision` is the stored revision.
     #[error("{kind} {name} was modified by another request: read it again and retry")]
     Stale { kind: ObjectKind, name: String, revision: u64 },
-    /// The id stands for a request with other arguments.
+    /// The request ID was already used with different arguments.
     #[error("request_id {id} was already used for a different request: use a new ID")]
     RequestReused { id: String },
     #[error("{kind} {name} is used by {by}")]
     InUse { kind: ObjectKind, name: String, by: String },
-    /// Without it nobody could make another.
+    /// Without an operator key, nobody could create another one.
     #[error("key {id} is the last operator key that does not expire: create another one first")]
     LastOperatorKey { id: KeyId },
-    /// Somebody has to lead.
+    /// At least one node must remain undrained.
     #[error(
         "node {broker} is the last undrained node, and at least one must remain to lead partitions: undrain another node first"
     )]
     LastUndrained { broker: BrokerId },
     #[error("the account has reached its limit of {limit} {}", .kind.plural())]
     Limit { kind: ObjectKind, limit: u64 },
-    /// Not made: a retry is safe.
+    /// The change was not applied, so it is safe to retry.
     #[error("the catalog has no leader that this node can reach")]
     Unavailable,
-    /// Made or not: read before a retry.
+    /// The change may have been applied. Read the object before retrying.
     #[error("the outcome is unknown")]
     Unknown,
 }
@@ -51,7 +51,7 @@ impl ChangeError {
     }
 }
 
-/// The kinds of objects in the catalog, as errors name them.
+/// The kind of a catalog object, for error messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectKind {
     Account,
@@ -91,7 +91,7 @@ impl ObjectKind {
             Self::EventType => "event types",
             Self::Schema => "schemas",
             Self::SchemaDocument => "bytes of schema documents",
-            Self::SchemaVersion => "versions per schema",
+            Self::SchemaVersion => "versions of a schema",
             Self::Sink => "sinks",
             Self::Subscription => "subscriptions",
         }
@@ -104,7 +104,7 @@ impl fmt::Display for ObjectKind {
     }
 }
 
-/// The catalog does not open.
+/// An error from opening the catalog.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("open the catalog")]
@@ -113,8 +113,8 @@ pub enum OpenError {
     Log(#[source] fanfare_log::OpenError),
     #[error("re-encrypt the catalog's files")]
     Reencryption(#[source] io::Error),
-    /// The group failed while it started. `reason` names the entry and the remedy; empty if the disk failed, which is
-    /// in the node's log.
+    /// The group failed during startup. `reason` identifies the entry and the remedy. It is empty after a disk failure,
+    /// which is reported in the node's log.
     #[error("open the catalog: its Raft group failed: {reason}")]
     Failed { reason: String },
     #[error("open the catalog: no leader within {waited_s} s")]

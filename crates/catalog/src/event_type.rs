@@ -1,54 +1,54 @@
-//! Event types and the schemas their data is held to.
+//! Event types and the schemas that validate their data.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use fanfare_model::{Compatibility, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Where an event type is in its life.
+/// The lifecycle status of an event type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EventTypeStatus {
-    /// May be published and subscribed.
+    /// Accepts new events and new subscriptions.
     Available,
-    /// Still works; users should move on.
+    /// Still works, but users should migrate away.
     Deprecated,
-    /// May be published; new subscriptions are refused.
+    /// Accepts new events, but not new subscriptions.
     Restricted,
-    /// Publishing and new subscriptions are refused.
+    /// Accepts neither new events nor new subscriptions.
     Discontinued,
 }
 
-/// A kind of event of one account.
+/// An event type in an account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EventType {
     pub name: String,
     pub description: String,
-    /// Id of the schema that events are validated against.
+    /// The ID of the schema that events are validated against.
     pub schema: Option<String>,
     pub status: EventTypeStatus,
-    /// Every account may publish and subscribe it.
+    /// Whether every account may publish and subscribe to this type.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_system: bool,
-    /// The kinds of sinks for which a subscription may name it; all if empty.
+    /// The sink kinds that may receive this type. Empty allows all kinds.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub sink_kinds: BTreeSet<String>,
     pub created: Timestamp,
     pub updated: Timestamp,
-    /// The catalog's revision at the last change.
+    /// The catalog revision of the last change.
     pub revision: u64,
 }
 
 impl EventType {
-    /// True if a subscription may choose the type for a sink of this kind.
+    /// Returns whether a sink of this kind may receive the type.
     #[must_use]
     pub fn is_for(&self, sink_kind: &str) -> bool {
         self.sink_kinds.is_empty() || self.sink_kinds.contains(sink_kind)
     }
 }
 
-/// Settings of an event type as a caller gives them.
+/// The caller-supplied settings of an event type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewEventType {
@@ -56,36 +56,36 @@ pub struct NewEventType {
     pub description: String,
     pub schema: Option<String>,
     pub status: EventTypeStatus,
-    /// Every account may publish and subscribe it.
+    /// Whether every account may publish and subscribe to this type.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_system: bool,
-    /// The kinds of sinks for which a subscription may name it; all if empty.
+    /// The sink kinds that may receive this type. Empty allows all kinds.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub sink_kinds: BTreeSet<String>,
 }
 
-/// A named JSON Schema of one account.
+/// A named JSON Schema in an account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Schema {
     pub id: String,
     pub description: String,
     pub compatibility: Compatibility,
-    /// Index i is version i + 1; a version never changes and the list never shrinks.
+    /// Append-only. Index `i` holds version `i + 1`.
     pub versions: Vec<SchemaVersion>,
     pub created: Timestamp,
-    /// The catalog's revision at the last change.
+    /// The catalog revision of the last change.
     pub revision: u64,
 }
 
-/// Settings of a schema that its owner may change.
+/// The mutable settings of a schema.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SchemaSettings {
     pub description: String,
     pub compatibility: Compatibility,
 }
 
-/// A description alone.
+/// Creates settings with only a description.
 impl From<&str> for SchemaSettings {
     fn from(description: &str) -> Self {
         Self { description: description.to_owned(), ..Self::default() }
@@ -93,13 +93,13 @@ impl From<&str> for SchemaSettings {
 }
 
 impl Schema {
-    /// The version numbered `number`, from 1.
+    /// Returns version `number`. Versions start at 1.
     #[must_use]
     pub fn version(&self, number: u32) -> Option<&SchemaVersion> {
         self.versions.get(usize::try_from(number).ok()?.checked_sub(1)?)
     }
 
-    /// The number of the newest version.
+    /// Returns the latest version number.
     #[must_use]
     pub fn latest_version(&self) -> u32 {
         u32::try_from(self.versions.len()).expect("versions are limited far below four billion")
@@ -117,7 +117,7 @@ pub struct CreatedSchemaVersion {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SchemaVersion {
-    /// As registered, byte for byte.
+    /// The document exactly as it was registered.
     pub document: Arc<str>,
     pub created: Timestamp,
 }

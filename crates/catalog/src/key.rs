@@ -1,7 +1,7 @@
-//! API keys as text, and the authentication of a caller by one.
+//! The API key format, and authentication.
 //!
-//! A key is `fanfare_sk_`, 32 hex digits of its id, `_`, 64 hex digits of its secret. The catalog keeps only a keyed
-//! hash of the secret: with 256 random bits no slow hash is needed.
+//! A key consists of `fanfare_sk_`, a 32-digit hex ID, `_` and a 64-digit hex secret. The catalog stores only a keyed
+//! hash of the secret. The secret has 256 random bits, so a slow hash is unnecessary.
 
 use fanfare_environment::Random;
 use fanfare_model::{AccountId, KeyId, Secret, Timestamp, parse_lower_hex};
@@ -11,7 +11,7 @@ use crate::{Role, View, api_key::keyed_hash, command::KeyRecord};
 
 const PREFIX: &str = "fanfare_sk_";
 
-/// The authenticated caller. Only authentication makes one, and every object of an account is reached through one.
+/// An authenticated caller. Only authentication can create one, and all access to an account's objects requires one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tenant {
     account: AccountId,
@@ -36,7 +36,7 @@ impl Tenant {
     }
 }
 
-/// A fresh key with its text, which cannot be shown again later.
+/// A newly generated key, including its secret, which cannot be retrieved later.
 #[derive(Clone, Debug)]
 pub struct NewKey {
     pub id: KeyId,
@@ -44,13 +44,13 @@ pub struct NewKey {
     pub role: Role,
     pub description: String,
     pub expires: Option<Timestamp>,
-    /// The catalog keeps the text, too: webhooks that sign as their account are signed with it.
+    /// Whether the key signs the account's webhooks. If so, the catalog stores the full key.
     pub signs_webhooks: bool,
     secret_hash: [u8; 32],
 }
 
 impl NewKey {
-    /// A key that is live once the catalog has stored it, and does not expire.
+    /// Generates a key without an expiry. It becomes valid once the catalog stores it.
     pub fn generate(random: &dyn Random, role: Role) -> Self {
         let id = KeyId::from_bytes(random_bytes(random));
         let secret = random_bytes(random);
@@ -60,7 +60,7 @@ impl NewKey {
         Self { id, text, role, description, expires: None, signs_webhooks: false, secret_hash }
     }
 
-    /// The half that is stored.
+    /// Returns the part of the key that the catalog stores.
     pub(crate) fn record(&self) -> KeyRecord {
         let Self { id, role, expires, secret_hash, .. } = *self;
         let signing_secret = self.signs_webhooks.then(|| self.text.clone());
@@ -68,13 +68,13 @@ impl NewKey {
     }
 }
 
-/// The text of the key `id`, whose secret is `secret` in hex digits.
+/// Formats a key from its ID and its hex-encoded secret.
 #[must_use]
 pub fn key_text(id: KeyId, secret: &str) -> String {
     format!("{PREFIX}{}_{secret}", hex::encode(id.as_bytes()))
 }
 
-/// The tenant of `text`, if that is a key which is live at `now`. Takes the same time for every wrong secret.
+/// Returns the tenant if `text` is a key that is valid at `now`. The secret is compared in constant time.
 pub(crate) fn authenticate(view: &View, text: &str, now: Timestamp) -> Option<Tenant> {
     let (id, secret) = text.strip_prefix(PREFIX)?.split_once('_')?;
     let (id, secret) = (KeyId::from_bytes(parse_lower_hex(id)?), parse_lower_hex(secret)?);
@@ -93,8 +93,8 @@ fn hash(id: KeyId, secret: &[u8; 32]) -> [u8; 32] {
     keyed_hash(id, &Sha256::digest(secret).into())
 }
 
-/// Compares every byte, also after a difference. The hashes are of unguessable secrets, so even a comparison that the
-/// compiler shortened would give away a prefix of a hash and no secret.
+/// Compares in constant time. Even if the compiler added an early exit, timing would leak only a prefix of the hash of
+/// an unguessable secret.
 fn same(left: &[u8; 32], right: &[u8; 32]) -> bool {
     left.iter().zip(right).fold(0, |difference, (left, right)| difference | (left ^ right)) == 0
 }

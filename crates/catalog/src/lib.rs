@@ -1,11 +1,11 @@
-//! Desired state: accounts, event types, schemas, sinks, subscriptions and keys, as one replicated state.
+//! The replicated desired state: accounts, event types, schemas, sinks, subscriptions and API keys.
 //!
-//! Callers read an immutable [`View`] and change it through [`Catalog`]: each change is one command in the group's
-//! log, checked when it is applied. Nothing here acts on what it describes; the delivering and publishing parts
-//! watch the view.
+//! Callers read an immutable [`View`] and make changes through [`Catalog`]. Each change is one command in the Raft log,
+//! and is validated when it is applied. This crate only stores the state. The publish and delivery paths watch the view
+//! and act on it.
 //!
-//! The state lives in memory. The log and its checkpoint are what it is made from; a store on disk follows it so
-//! that a start has less to replay, and can be deleted at any time.
+//! The state is held in memory and recovered from the log and its checkpoint. An on-disk copy of the view shortens
+//! replay at startup, and can be deleted at any time.
 
 mod catalog;
 mod view;

@@ -1,8 +1,7 @@
-//! The state as a machine of a replicated group.
+//! The catalog's Raft state machine.
 //!
-//! The machine may begin ahead of the group: with the state of the view on disk, at a position that the log holds. A
-//! state contains every earlier state of the same log, so entries at or below its position are passed over, and an
-//! older checkpoint changes nothing.
+//! The machine can start ahead of the group, because it is initialized from the stored view at a position within the
+//! log. It therefore skips entries at or below its position, and ignores older checkpoints.
 
 use std::{
     collections::VecDeque,
@@ -23,13 +22,13 @@ use crate::{
     state::{DocumentError, Reply, State},
 };
 
-/// Kind of every entry of the catalog's log.
+/// The entry kind of catalog commands.
 pub(crate) const COMMAND: u8 = 1;
-/// Kinds of the group's own entries.
+/// The kinds of Raft's internal entries.
 const GROUP_KINDS: [u8; 2] = [0, 255];
-/// Bytes of the log read at once in recovery.
+/// The size of each log read during recovery.
 const RECOVERY_BYTES: u64 = 1 << 20;
-/// Replies that are kept for changes that went through another node's leader: each is fetched right after it was made.
+/// The number of replies retained for forwarded changes. Each reply is fetched right after its command is applied.
 const REPLIES_MAX: usize = 1024;
 
 pub(crate) struct Machine {
@@ -38,23 +37,23 @@ pub(crate) struct Machine {
     views: watch::Sender<Arc<View>>,
     applied: watch::Sender<Applied>,
     applications: Arc<AtomicU64>,
-    /// By the index of the command, the newest last.
+    /// Recent replies by log index, oldest first.
     replies: VecDeque<(u64, Reply)>,
 }
 
-/// A state, and the entry of any kind up to which the group has applied its log.
+/// A state and the position of the last applied entry of any kind.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Applied {
     pub(crate) state: State,
     pub(crate) position: Position,
 }
 
-/// The outside of a machine that a group owns.
+/// A read-only handle to a machine that is owned by a group.
 pub(crate) struct MachineWatch {
-    /// The newest view.
+    /// The latest view.
     pub(crate) views: watch::Receiver<Arc<View>>,
     pub(crate) applied: watch::Receiver<Applied>,
-    /// Commands applied since the machine began, without those that the first state contained.
+    /// The number of commands applied since startup, excluding those already in the initial state.
     pub(crate) applications: Arc<AtomicU64>,
 }
 
@@ -72,7 +71,7 @@ impl Machine {
         (Self { state, keys, views, applied, applications, replies: VecDeque::new() }, watch)
     }
 
-    /// The reply to the command at `index`, if it was applied lately.
+    /// Returns the reply to the command at `index`, if it was applied recently.
     pub(crate) fn reply_to(&self, index: u64) -> Option<Reply> {
         let found = self.replies.binary_search_by_key(&index, |(index, _)| *index).ok()?;
         Some(self.replies[found].1.clone())
@@ -81,7 +80,7 @@ impl Machine {
     fn apply_frame(&mut self, frame: &Frame) -> Result<Reply, MachineError> {
         let position = frame.header.position;
         if position.index <= self.state.applied_index() {
-            // Nobody waits for the reply to an entry from before this start.
+            // No caller is waiting for an entry from before this startup.
             return Ok(Err(ChangeError::Unknown));
         }
         if frame.header.kind != COMMAND {
@@ -103,8 +102,7 @@ impl StateMachine for Machine {
     type Reply = Reply;
 
     /// # Errors
-    /// If the entry is no command of this program's format. Passing over it would make this replica differ from those
-    /// that understand it.
+    /// Fails if this binary cannot decode the entry. Skipping it would make this replica diverge from those that can.
     fn apply(&mut self, frame: &Frame, _mode: ApplyMode) -> Result<Reply, MachineError> {
         self.apply_frame(frame)
     }
@@ -152,8 +150,8 @@ impl StateMachine for Machine {
         None
     }
 
-    /// Applies commands that the group had applied and the checkpoint does not contain. A program that stopped at a
-    /// command of a newer one may have left such commands; ordinarily only entries of the group's own are there.
+    /// Replays entries that the group applied after the checkpoint. These are normally only Raft's internal entries,
+    /// but can include commands if an older binary stopped at a newer command.
     fn recover(&mut self, log: &Log, upto: Position) -> Result<(), RecoveryError> {
         let purged = log.bounds().purged.map_or(0, |purged| purged.index);
         let mut next = self.state.applied_index().max(purged) + 1;
@@ -163,7 +161,7 @@ impl StateMachine for Machine {
             next = last.header.position.index + 1;
             for frame in frames.iter().filter(|frame| !GROUP_KINDS.contains(&frame.header.kind)) {
                 let index = frame.header.position.index;
-                // Nobody waits for the replies of a start.
+                // No caller is waiting for replies during recovery.
                 let applied = self.apply_frame(frame).map(drop);
                 applied.map_err(|source| RecoveryError::Entry { index, source })?;
             }

@@ -1,4 +1,4 @@
-//! The members of the catalog's group: the brokers of the cluster, each under its own number.
+//! Membership of the catalog's Raft group. Every node is a member, and its replica ID is its node ID.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -9,15 +9,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{ClusterView, View, machine::Machine};
 
-/// Pause between two steps of a change.
+/// The delay between the steps of a membership change.
 const STEP_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The group's replicas on `brokers`.
+/// Returns the group's replicas on `brokers`.
 pub(crate) fn replicas_on(brokers: &BTreeSet<BrokerId>) -> BTreeSet<ReplicaId> {
     brokers.iter().map(|broker| ReplicaId(broker.0)).collect()
 }
 
-/// Lets the group's members follow the brokers that views name, whenever this node leads, until `stop`.
+/// Keeps the group's membership in sync with the nodes in the view while this node is the leader. Runs until `stop`.
 pub(crate) async fn follow_brokers(
     group: Group<Machine>,
     mut views: watch::Receiver<Arc<View>>,
@@ -40,7 +40,8 @@ pub(crate) async fn follow_brokers(
     }
 }
 
-/// None while the first members have not all registered: the group has them from its founding.
+/// Returns the desired membership, or `None` until all initial members have registered. They are members from
+/// bootstrap.
 fn wanted(cluster: &ClusterView, voters: usize) -> Option<Vec<Member>> {
     if cluster.replaced.is_empty() || cluster.brokers.len() < voters.min(3) {
         return None;

@@ -1,5 +1,5 @@
-//! Rules for names and texts. Applied to every command, so a rule here is part of the format: tightening
-//! one would make replicas of two versions disagree about the same log.
+//! Validation of names and text fields. These rules run when commands are applied, so they are part of the log format:
+//! tightening one would make replicas on different versions diverge.
 
 use crate::{ChangeError, ObjectKind};
 
@@ -89,7 +89,8 @@ fn check(field: &str, name: &str, bytes_max: usize, punctuation: &str) -> Result
     }
     match name.chars().find(|&letter| !letter.is_ascii_alphanumeric() && !punctuation.contains(letter)) {
         Some(letter) => {
-            let problem = format!("must not contain {letter:?}: use letters, digits and any of {punctuation}");
+            let problem =
+                format!("must not contain {letter:?}: use letters, digits and any of {punctuation}");
             Err(ChangeError::invalid(field, problem))
         }
         None => Ok(()),

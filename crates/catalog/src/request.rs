@@ -1,32 +1,31 @@
-//! Requests that their callers may repeat: a request id stands for the object that the first such request made or
-//! changed.
+//! Idempotent requests. A request ID maps to the object that the first request with that ID created or changed.
 
 use fanfare_model::{AccountId, KeyId, SinkId, SubscriptionId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::ChangeError;
 
-/// Time for which a request id is kept.
+/// How long a request ID is retained.
 pub(crate) const KEPT_MS: u64 = 24 * 60 * 60 * 1000;
-/// RequestId ids that an account has at once; the oldest leaves for one more.
+/// The maximum number of request IDs per account. The oldest is evicted first.
 pub(crate) const PER_ACCOUNT_MAX: usize = 1000;
-/// Longest request id.
+/// The maximum length of a request ID.
 const ID_BYTES_MAX: usize = 64;
 
-/// A caller's name for a request, so that a repeat is known for one.
+/// A caller-supplied idempotency key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RequestId {
     /// Chosen by the caller: 1 to 64 visible ASCII characters.
     pub id: String,
-    /// Hash of the method and its arguments: equal in a repeat.
+    /// A hash of the method and its arguments. Must match on a retry.
     #[serde(with = "crate::hex_array")]
     pub arguments: [u8; 32],
 }
 
 impl RequestId {
     /// # Errors
-    /// If `id` is not 1 to 64 visible ASCII characters.
+    /// Fails unless `id` is 1 to 64 visible ASCII characters.
     pub fn check(id: &str) -> Result<(), ChangeError> {
         if !id.is_empty() && id.len() <= ID_BYTES_MAX && id.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Ok(());
@@ -36,7 +35,7 @@ impl RequestId {
     }
 }
 
-/// A request that was carried out.
+/// A request that has been executed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RequestRecord {
@@ -44,20 +43,20 @@ pub struct RequestRecord {
     #[serde(with = "crate::hex_array")]
     pub arguments: [u8; 32],
     pub time: Timestamp,
-    /// Place of its command in the catalog's log.
+    /// The log index of the request's command.
     pub index: u64,
     pub object: RequestedObject,
 }
 
 impl RequestRecord {
-    /// True at `now` if a repeat is still known for one.
+    /// Returns whether the request ID is still retained at `now`.
     #[must_use]
     pub fn is_kept(&self, now: Timestamp) -> bool {
         now.0 < self.time.0.saturating_add(KEPT_MS)
     }
 }
 
-/// The object that a request made or changed.
+/// The object that a request created or changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum RequestedObject {

@@ -1,5 +1,5 @@
-//! The replicated state and how a command changes it. Pure: the same commands at the same positions give the same
-//! bytes on every replica, and a refused command changes nothing but the position and the time.
+//! The replicated state and its transitions. Applying commands is deterministic: the same commands at the same
+//! positions produce identical bytes on every replica. A rejected command changes only the position and the time.
 
 mod accounts;
 mod api_keys;
@@ -27,20 +27,20 @@ use crate::{
 
 pub(crate) use document::{DocumentError, PositionRecord, StateHeader};
 
-/// Everything applied up to one position. Cheap to clone: the view is shared until one of the two changes.
+/// The state at one log position. Cheap to clone, because the view is copy-on-write.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct State {
-    /// Position of the last command applied or refused; none before the first.
+    /// The position of the last command, whether accepted or rejected. `None` before the first.
     pub(crate) applied: Option<Position>,
-    /// The latest time that any command carried.
+    /// The latest timestamp of any command.
     pub(crate) time: Timestamp,
     pub(crate) view: Arc<View>,
 }
 
-/// Result of an accepted command.
+/// The result of an accepted command.
 #[derive(Clone, Debug)]
 pub(crate) struct Changed {
-    /// The catalog's revision that shows it.
+    /// The catalog revision that includes the change.
     pub(crate) revision: u64,
     pub(crate) object: Object,
 }
@@ -59,30 +59,30 @@ pub(crate) enum Object {
     },
     Sink(Arc<Sink>),
     Subscription(Arc<Subscription>),
-    /// The caller has all there is, or the object is deleted.
+    /// There is nothing to return, or the object was deleted.
     Nothing,
 }
 
 pub(crate) type Reply = Result<Changed, ChangeError>;
 
 impl State {
-    /// Applies the command stored at `position`, which must follow what is applied.
+    /// Applies the command at `position`, which must be after the last applied position.
     pub(crate) fn apply(&mut self, position: Position, stored: &[u8]) -> Result<Reply, CommandError> {
         let command = Command::decode(stored)?;
         self.applied = Some(position);
         Ok(self.change(position.index, command))
     }
 
-    /// The reply that `command` would get now. Changes nothing.
+    /// Returns the reply that `command` would get, without applying it.
     pub(crate) fn dry_run(&self, command: &Command) -> Reply {
         self.clone().change(self.applied_index() + 1, command.clone().by(None))
     }
 
-    /// `index` is the command's place in the log.
+    /// Applies the command at log index `index`.
     fn change(&mut self, index: u64, command: Command) -> Reply {
         self.time = self.time.max(command.time);
         let audited = command.actor.map(|actor| (actor, self.view.clone()));
-        // A copy is made only while somebody holds the view; a change that is refused has touched nothing.
+        // The view is copied only if it is shared. A rejected change leaves it unmodified.
         let (now, view) = (self.time, Arc::make_mut(&mut self.view));
         let mut draft = Draft { now, index, view, changed: false, expected_revision: None };
         let object = draft.conditional_change(command.change, command.conditions)?;
@@ -95,31 +95,32 @@ impl State {
         Ok(Changed { revision: self.view.revision, object })
     }
 
-    /// The index of the last command, 0 before the first.
+    /// Returns the index of the last command, or 0 before the first.
     pub(crate) fn applied_index(&self) -> u64 {
         self.applied.map_or(0, |position| position.index)
     }
 
-    /// SHA-256 of the encoded state: equal on two replicas that applied the same commands.
+    /// Returns the SHA-256 of the encoded state. Replicas that applied the same commands have the same digest.
     #[cfg(test)]
     pub(crate) fn hash(&self) -> [u8; 32] {
         <sha2::Sha256 as sha2::Digest>::digest(self.encode()).into()
     }
 }
 
-/// A view under change. Every change checks all it needs before it touches anything.
+/// A view that is being modified. Every change must finish validation before it modifies anything.
 struct Draft<'a> {
     now: Timestamp,
-    /// The command's place in the log.
+    /// The command's log index.
     index: u64,
     view: &'a mut View,
     changed: bool,
-    /// Revision of the object that is deleted, paused or resumed; none takes any.
+    /// The expected revision of the object to delete, pause or resume. `None` matches any.
     expected_revision: Option<u64>,
 }
 
 impl Draft<'_> {
-    /// A repeat of a request that was carried out changes nothing, whatever has become of its conditions.
+    /// Applies a change if its preconditions hold. A retry of an executed request changes nothing and skips the
+    /// preconditions.
     fn conditional_change(
         &mut self,
         change: Change,
@@ -214,7 +215,7 @@ impl Draft<'_> {
         }
     }
 
-    /// The revision that this change will have.
+    /// Returns the revision that this change will have.
     fn revision(&self) -> u64 {
         self.view.revision + 1
     }
@@ -223,7 +224,7 @@ impl Draft<'_> {
         self.view.account(id).map(AsRef::as_ref).ok_or_else(|| no_account(id))
     }
 
-    /// The account to change. From here on the change may not be refused.
+    /// Returns the account for modification. The change must not be rejected after this call.
     fn edit(&mut self, id: AccountId) -> Result<&mut AccountView, ChangeError> {
         let account = self.view.accounts.get_mut(&id).ok_or_else(|| no_account(id))?;
         self.changed = true;
@@ -235,7 +236,7 @@ fn no_account(id: AccountId) -> ChangeError {
     ChangeError::NotFound { kind: ObjectKind::Account, name: id.to_string() }
 }
 
-/// Refuses an update of what is not at the revision that its author read.
+/// Checks that the object is at the revision that the caller read.
 fn check_revision(
     kind: ObjectKind,
     name: &str,
@@ -250,7 +251,7 @@ fn check_revision(
     }
 }
 
-/// Refuses one more of `kind` where there are `count` already.
+/// Checks that an account with `count` objects of `kind` may create another.
 fn check_limit(kind: ObjectKind, count: usize, limit: u64) -> Result<(), ChangeError> {
     if count as u64 >= limit { Err(ChangeError::Limit { kind, limit }) } else { Ok(()) }
 }

@@ -3,7 +3,7 @@
 use fanfare_model::{DeliverySettings, SinkConfig, SinkId, SubscribedType};
 use serde::{Deserialize, Serialize};
 
-/// A destination, and the way to deliver to it.
+/// A destination and its delivery settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewSink {
@@ -16,20 +16,20 @@ pub struct NewSink {
 }
 
 impl NewSubscription {
-    /// The catalog refuses more types and wildcards.
+    /// The maximum number of event types and wildcards in a subscription.
     pub const TYPES_MAX: usize = 100;
 }
 
-/// Replaces a sink's description, configuration and delivery settings. Its kind stays.
+/// Replaces a sink's description, configuration and delivery settings. The kind cannot change.
 #[derive(Clone, Debug)]
 pub struct SinkChange {
-    /// The whole of it, with the secrets.
+    /// The complete new sink, including secrets.
     pub sink: NewSink,
-    /// The revision that the caller read; none overwrites any revision.
+    /// The revision that the caller read. `None` matches any.
     pub expected_revision: Option<u64>,
 }
 
-/// A choice of event types for one sink.
+/// The event types to deliver to a sink.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewSubscription {
@@ -41,7 +41,8 @@ pub struct NewSubscription {
     pub types: Vec<SubscribedType>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub includes_subaccounts: bool,
-    /// An update to another sink leaves the events from before with the old one. They move otherwise.
+    /// When an update changes the sink, whether earlier events are still delivered to the old sink instead of the new
+    /// one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drains_old_sink: bool,
 }

@@ -9,7 +9,7 @@ use crate::{
     Account, AccountLimits, ApiKey, AuditRecord, ClusterView, EventType, OwnLimits, RequestRecord, Schema,
 };
 
-/// One account and its objects: immutable, shared.
+/// An immutable, shared snapshot of an account and its objects.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccountView {
@@ -19,20 +19,20 @@ pub struct AccountView {
     pub sinks: BTreeMap<SinkId, Arc<Sink>>,
     pub subscriptions: BTreeMap<SubscriptionId, Arc<Subscription>>,
     pub keys: BTreeMap<KeyId, Arc<ApiKey>>,
-    /// Carried-out requests by the ids that their callers chose.
+    /// Executed requests by request ID.
     pub requests: BTreeMap<String, Arc<RequestRecord>>,
-    /// Records that are not known to be in the audit log, by their numbers.
+    /// Audit records that are not yet confirmed to be in the audit log, by number.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub audit: BTreeMap<u64, Arc<AuditRecord>>,
-    /// The same in every account. Its own types and schemas go before those of the same name.
+    /// Shared by all accounts. The account's own types and schemas shadow those with the same name.
     #[serde(skip)]
     pub system: Arc<SystemTypes>,
 }
 
-/// The event types that all accounts share, and their schemas. Derived from the one account that owns them.
+/// The system event types and their schemas, derived from the account that owns them.
 #[derive(Debug, Default, PartialEq)]
 pub struct SystemTypes {
-    /// None while there is no such type.
+    /// `None` if there are no system types.
     pub owner: Option<AccountId>,
     pub event_types: BTreeMap<String, Arc<EventType>>,
     pub schemas: BTreeMap<String, Arc<Schema>>,
@@ -66,26 +66,26 @@ impl AccountView {
         }
     }
 
-    /// An event type that the account may use: its own, or a system type.
+    /// Returns the account's own event type with this name, or else the system type.
     #[must_use]
     pub fn event_type(&self, name: &str) -> Option<&Arc<EventType>> {
         self.event_types.get(name).or_else(|| self.system.event_types.get(name))
     }
 
-    /// A schema that the account may read: its own, or that of a system type.
+    /// Returns the account's own schema with this ID, or else the system schema.
     #[must_use]
     pub fn schema(&self, id: &str) -> Option<&Arc<Schema>> {
         self.schemas.get(id).or_else(|| self.system.schemas.get(id))
     }
 
-    /// The schema that events of the type are validated against, which is one of the type's owner.
+    /// Returns the schema that validates events of the type. It belongs to the type's owner.
     #[must_use]
     pub fn schema_of(&self, event_type: &EventType) -> Option<&Arc<Schema>> {
         let schemas = if event_type.is_system { &self.system.schemas } else { &self.schemas };
         schemas.get(event_type.schema.as_ref()?)
     }
 
-    /// True if the account and all its objects name `id` as theirs.
+    /// Returns whether the account and all of its objects have the account ID `id`.
     pub(crate) fn is_of(&self, id: AccountId) -> bool {
         let mut owners = (self.sinks.values().map(|sink| sink.account))
             .chain(self.subscriptions.values().map(|subscription| subscription.account))
@@ -94,10 +94,10 @@ impl AccountView {
     }
 }
 
-/// The whole catalog at one revision: immutable, shared, cheap to hold. A change copies one account's maps at most.
+/// An immutable, shared snapshot of the catalog at one revision. A change copies at most one account's maps.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct View {
-    /// Rises with every applied change.
+    /// Increases with every applied change.
     pub revision: u64,
     pub accounts: BTreeMap<AccountId, Arc<AccountView>>,
     /// The keys of all accounts.
@@ -111,7 +111,7 @@ impl View {
         self.accounts.get(&id)
     }
 
-    /// The limits that hold for an account. A subaccount without limits of publishing has those of its parent.
+    /// Returns an account's effective limits. A subaccount without its own publish limits inherits its parent's.
     #[must_use]
     pub fn limits_of(&self, id: AccountId) -> AccountLimits {
         let own = |id| self.cluster.own_limits.get(&id).copied().unwrap_or_default();
@@ -126,13 +126,13 @@ impl View {
         self.cluster.limits.with(inherited).with(own(id))
     }
 
-    /// A key of any account, also one that has ended.
+    /// Returns a key from any account, even if it has expired or been revoked.
     #[must_use]
     pub fn key(&self, id: KeyId) -> Option<&Arc<ApiKey>> {
         self.account(*self.keys.get(&id)?)?.keys.get(&id)
     }
 
-    /// A view of `accounts`, its index of keys and its system types derived from them.
+    /// Builds a view of `accounts`, and derives the key index and the system types.
     pub(crate) fn of(
         revision: u64,
         cluster: Arc<ClusterView>,
@@ -150,7 +150,7 @@ impl View {
         view
     }
 
-    /// Gives every account the system types of `id`, if these have changed. Types of any other account change nothing.
+    /// Propagates the system types of account `id` to every account, if they have changed.
     pub(crate) fn share_types_of(&mut self, id: AccountId) {
         let Some(account) = self.account(id) else { return };
         let system = Arc::new(SystemTypes::of(account));
@@ -160,8 +160,8 @@ impl View {
     }
 }
 
-/// Each key whose object was created, replaced or deleted, with the old object and the new one, ascending. Views share
-/// unchanged objects, so equal pointers are equal objects.
+/// Yields each key whose object was created, replaced or deleted, in ascending order, with the old and new object.
+/// Views share unchanged objects, so comparing pointers is sufficient.
 pub fn differing<'a, K: Ord, V>(
     old: &'a BTreeMap<K, Arc<V>>,
     new: &'a BTreeMap<K, Arc<V>>,

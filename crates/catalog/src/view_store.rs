@@ -1,8 +1,8 @@
-//! The catalog's objects on disk, written behind the state so that a start replays little of the log.
+//! A write-behind copy of the catalog's objects on disk, which shortens log replay at startup.
 //!
-//! The store is a cache. It holds the state of one log position and names that position. A store that is missing,
-//! older than the log, newer than the log, of another log or damaged is built again from checkpoint and log. Its
-//! position never exceeds what the log has flushed.
+//! The store is a cache. It holds the state at one log position and records that position, which never exceeds what the
+//! log has flushed. It is rebuilt from the checkpoint and the log if it is missing, corrupt, behind or ahead of the
+//! log, or from a different log.
 
 mod encrypted;
 mod key;
@@ -24,14 +24,14 @@ pub(crate) use self::{
 };
 use crate::encryption::DecryptionError;
 
-/// Ordered keys and values that change in atomic batches. Every call blocks.
+/// An ordered key-value store with atomic batches. All methods block.
 pub(crate) trait ViewStore: Send + Sync {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ViewStoreError>;
-    /// Shows every record in key order until `visit` fails.
+    /// Visits every record in key order, stopping if `visit` fails.
     fn scan(&self, visit: &mut Visit<'_>) -> Result<(), ViewStoreError>;
-    /// All of the batch or, after a crash, none of it.
+    /// Writes a batch atomically.
     fn write(&self, batch: Vec<Operation>) -> Result<(), ViewStoreError>;
-    /// Makes written batches outlive the process.
+    /// Persists written batches so that they survive a process crash.
     fn flush(&self) -> Result<(), ViewStoreError>;
 }
 
@@ -43,7 +43,7 @@ pub(crate) enum Operation {
     Delete { key: Vec<u8> },
 }
 
-/// The view's store cannot be read or written.
+/// An error from reading or writing the view store.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ViewStoreError {
     #[error("the storage engine failed")]

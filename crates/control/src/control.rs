@@ -98,7 +98,8 @@ pub(crate) fn check_name(field: &'static str, name: &str) -> Result<(), FieldVio
     if name.len() <= NAME_BYTES_MAX {
         return Ok(());
     }
-    let problem = format!("is {} bytes long, but names and IDs are limited to {NAME_BYTES_MAX} bytes", name.len());
+    let problem =
+        format!("is {} bytes long, but names and IDs are limited to {NAME_BYTES_MAX} bytes", name.len());
     Err(FieldViolation::new(field, problem))
 }
 
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_merges_anew_while_others_change_the_object_and_not_for_ever() {
+    fn conflicting_update_is_retried_a_bounded_number_of_times() {
         let mut rounds = UpdateRounds::new("");
         assert_eq!(rounds.expected(&subscription(7)).unwrap(), 7);
         let repeats =
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_of_what_was_read_replaces_nothing_else() {
+    fn update_with_an_etag_replaces_only_that_state() {
         let etag = subscription(5).etag();
         let rounds = UpdateRounds::new(&etag);
         assert_eq!(rounds.expected(&subscription(5)).unwrap(), 5);

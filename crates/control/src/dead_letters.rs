@@ -69,7 +69,8 @@ impl Control {
 impl DeadLetterFilterSettings {
     pub(crate) fn parse(&self) -> Result<DeadLetterFilter, FieldViolation> {
         if self.ids.len() > DeadLetterFilter::IDS_MAX {
-            let problem = format!("contains {} IDs, but the limit is {}", self.ids.len(), DeadLetterFilter::IDS_MAX);
+            let problem =
+                format!("contains {} IDs, but the limit is {}", self.ids.len(), DeadLetterFilter::IDS_MAX);
             return Err(FieldViolation::new("filter.ids", problem));
         }
         let ids = self.ids.iter().enumerate().map(|(index, id)| {

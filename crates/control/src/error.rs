@@ -42,7 +42,9 @@ pub enum ControlError {
     DeadLetterUnknown { id: String },
     #[error("redrive {id} does not exist or has expired")]
     RedriveUnknown { id: RedriveId },
-    #[error("a redrive or purge is already running for subscription {subscription}, or the account has too many running: wait for one to finish, or cancel it")]
+    #[error(
+        "a redrive or purge is already running for subscription {subscription}, or the account has too many running: wait for one to finish, or cancel it"
+    )]
     RedriveRefused { subscription: SubscriptionId },
     /// The request needs a partition on another node.
     #[error("{0}: retry")]

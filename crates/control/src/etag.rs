@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_etag_tells_of_the_resource_alone() {
+    fn etag_depends_only_on_the_resource() {
         let one = EventType {
             name: "order.paid".to_owned(),
             description: String::new(),

@@ -52,8 +52,9 @@ impl Control {
         let account = self.limits_scope(tenant, id)?;
         let limits = change(if account.is_some() { stored.own } else { stored.limits.into() })?;
         if limits.retained_bytes_max.is_some_and(|bytes| bytes < RETAINED_BYTES_MIN) {
-            let problem =
-                format!("must be at least {RETAINED_BYTES_MIN} (128 MiB): to restrict the account further, limit its bytes per second");
+            let problem = format!(
+                "must be at least {RETAINED_BYTES_MIN} (128 MiB): to restrict the account further, limit its bytes per second"
+            );
             return Err(FieldViolation::new("limits.retained_bytes_max", problem).into());
         }
         match account {

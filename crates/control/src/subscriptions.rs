@@ -113,7 +113,8 @@ impl Control {
     ) -> Result<(), ControlError> {
         if matches!(start, StartAt::Time(time) if time.0 > self.environment.clock().unix_ms() + CLOCK_SKEW_MS)
         {
-            let problem = "must not be in the future: start at latest, or pause the subscription until that time";
+            let problem =
+                "must not be in the future: start at latest, or pause the subscription until that time";
             return Err(FieldViolation::new("start.time", problem).into());
         }
         let StartAt::Offsets(offsets) = start else { return Ok(()) };
@@ -124,7 +125,8 @@ impl Control {
         let own = &account.account.shard.partitions;
         for index in offsets.keys() {
             if !reads_all && !own.contains(index) {
-                let problem = format!("includes partition {index}, but the account's events are in partitions {own:?}");
+                let problem =
+                    format!("includes partition {index}, but the account's events are in partitions {own:?}");
                 return Err(FieldViolation::new("start.positions", problem).into());
             }
             let partition = self.directory().recovered(PartitionId::events(*index)).await?;
@@ -293,8 +295,9 @@ fn check_wildcards(
         };
         let mut selectors = new.types.iter().take(NewSubscription::TYPES_MAX);
         if let Some(index) = selectors.position(|one| one.prefix().is_some() && one.chooses(name)) {
-            let problem =
-                format!("includes {name}, which is {reason}: use a longer prefix, or list the event types individually");
+            let problem = format!(
+                "includes {name}, which is {reason}: use a longer prefix, or list the event types individually"
+            );
             return Err(FieldViolation::new(format!("subscription.selectors[{index}].type"), problem));
         }
     }

@@ -1,4 +1,4 @@
-//! The changes that say which brokers there are, and which replicas each of them keeps.
+//! Changes to cluster membership and replica placement.
 
 use fanfare_log::Identity;
 use fanfare_model::{BrokerId, PartitionId, ReplicaId};
@@ -10,10 +10,7 @@ use crate::{
 };
 
 impl Catalog {
-    /// Places a replica of each of `partitions` on `broker`; one that is there stays as it is.
-    ///
-    /// # Errors
-    /// See [`ChangeError`].
+    /// Places a replica of each of `partitions` on `broker`. Existing replicas are unchanged.
     pub async fn assign_replicas(
         &self,
         broker: BrokerId,
@@ -22,10 +19,7 @@ impl Catalog {
         self.change(Change::AssignReplicas { broker, partitions }).await.map(drop)
     }
 
-    /// Takes the replicas of `partitions` away from `broker`.
-    ///
-    /// # Errors
-    /// See [`ChangeError`].
+    /// Removes the replicas of `partitions` from `broker`.
     pub async fn remove_replicas(
         &self,
         broker: BrokerId,
@@ -34,25 +28,21 @@ impl Catalog {
         self.change(Change::RemoveReplicas { broker, partitions }).await.map(drop)
     }
 
-    /// Lets a new broker at `address` take the place of `broker`, which must never come back. The new one keeps the same
-    /// partitions. Answers with the new one, which is expected from now on.
+    /// Replaces `broker`, which must never rejoin, with a new node at `address` that hosts the same partitions. Returns
+    /// the new node, which has yet to join.
     ///
     /// # Errors
-    /// If there is no such broker, or `address` is that of another. See [`ChangeError`].
+    /// Fails if `broker` does not exist, or another node uses `address`.
     pub async fn replace_broker(&self, broker: BrokerId, address: &str) -> Result<Broker, ChangeError> {
         self.change(Change::ReplaceBroker { broker, address: address.to_owned() }).await?.broker()
     }
 
-    /// Places another replica of `partition` on this node instead of `lost`, whose files are damaged. The group's leader fills
-    /// it.
-    ///
-    /// # Errors
-    /// See [`ChangeError`].
+    /// Replaces this node's corrupt replica `lost` with an empty one, which then catches up from the partition leader.
     pub async fn replace_replica(&self, partition: PartitionId, lost: ReplicaId) -> Result<(), ChangeError> {
         self.change(Change::ReplaceReplica { partition, broker: self.broker(), lost }).await.map(drop)
     }
 
-    /// Registers this node, as a founder or in the place that it is expected in, once per data directory.
+    /// Registers this node as an initial member or as a replacement, once per data directory.
     pub(super) async fn register(&self, identity: Identity) -> Result<BrokerId, ChangeError> {
         let Identity { node, incarnation, .. } = identity;
         let cluster = self.view().cluster.clone();

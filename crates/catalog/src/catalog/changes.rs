@@ -1,6 +1,6 @@
-//! The changes of the catalog: each is one replicated command, validated again when it is applied.
+//! Methods that change the catalog. Each proposes one command, which is validated again when it is applied.
 //!
-//! This module adds to a command all that applying needs beyond the request: new identifiers.
+//! New IDs are generated here, so that applying a command is deterministic.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,11 +15,8 @@ use crate::{
 };
 
 impl Catalog {
-    /// Creates an account with `key`, if the catalog has no account yet. The caller stores the key before: no other key
-    /// is made for the account later.
-    ///
-    /// # Errors
-    /// See [`ChangeError`].
+    /// Creates the first account with `key`, if the catalog has no accounts. The caller must persist the key first,
+    /// because no other key is generated for the account later.
     pub async fn bootstrap(
         &self,
         account_name: &str,
@@ -33,14 +30,12 @@ impl Catalog {
         }
     }
 
-    /// # Errors
-    /// See [`ChangeError`].
     pub async fn create_account(&self, name: &str) -> Result<Arc<Account>, ChangeError> {
         self.change(Change::CreateAccount(self.new_account(name))).await?.account()
     }
 
     /// # Errors
-    /// If `parent` is a subaccount itself. See [`ChangeError`].
+    /// Fails if `parent` is itself a subaccount.
     pub async fn create_subaccount(
         &self,
         parent: AccountId,
@@ -52,24 +47,20 @@ impl Catalog {
         self.change(Change::CreateAccount(account)).await?.account()
     }
 
-    /// The account's keys are refused from the answer on, and nothing more is delivered for it.
+    /// Deletes an account. Once this returns, its keys are rejected and its deliveries stop.
     ///
     /// # Errors
-    /// If it has subaccounts or a live operator key. See [`ChangeError`].
+    /// Fails if the account has subaccounts or a valid operator key.
     pub async fn delete_account(&self, account: AccountId) -> Result<(), ChangeError> {
         self.change(Change::DeleteAccount { account }).await.map(drop)
     }
 
-    /// # Errors
-    /// See [`ChangeError`].
     pub async fn create_key(&self, account: AccountId, key: &NewKey) -> Result<Arc<ApiKey>, ChangeError> {
         self.change(Change::CreateKey { account, key: key.record() }).await?.api_key()
     }
 
-    /// Puts `successor` in the place of the key `id`, which stays valid until `overlap_ends`; none revokes it.
-    ///
-    /// # Errors
-    /// See [`ChangeError`].
+    /// Replaces the key `id` with `successor`. The old key stays valid until `overlap_ends`, or is revoked immediately
+    /// if that is `None`.
     pub async fn rotate_key(
         &self,
         account: AccountId,
@@ -81,16 +72,11 @@ impl Catalog {
         self.change(change).await?.api_key()
     }
 
-    /// The key is refused on this node from the answer on.
-    ///
-    /// # Errors
-    /// See [`ChangeError`].
+    /// Revokes a key. This node rejects the key as soon as the call returns.
     pub async fn revoke_key(&self, account: AccountId, id: KeyId) -> Result<Arc<ApiKey>, ChangeError> {
         self.change(Change::RevokeKey { account, id }).await?.api_key()
     }
 
-    /// # Errors
-    /// See [`ChangeError`].
     pub async fn create_event_type(
         &self,
         tenant: Tenant,
@@ -100,10 +86,7 @@ impl Catalog {
         self.by(tenant).change(Change::CreateEventType { account, event_type: new }).await?.event_type()
     }
 
-    /// `expected_revision` is the revision that the caller read; none overwrites any revision.
-    ///
-    /// # Errors
-    /// See [`ChangeError`].
+    /// Updates an event type if it is at `expected_revision`. `None` matches any revision.
     pub async fn update_event_type(
         &self,
         tenant: Tenant,
@@ -117,17 +100,12 @@ impl Catalog {
             .event_type()
     }
 
-    /// # Errors
-    /// See [`ChangeError`].
     pub async fn delete_event_type(&self, tenant: Tenant, name: &str) -> Result<(), ChangeError> {
         let change = Change::DeleteEventType { account: tenant.account(), name: name.to_owned() };
         self.by(tenant).change(change).await.map(drop)
     }
 
-    /// The caller has compiled the document: only its size is checked here.
-    ///
-    /// # Errors
-    /// See [`ChangeError`].
+    /// Creates a schema. Checks only the document's size, so the caller must have compiled it.
     pub async fn create_schema(
         &self,
         tenant: Tenant,
@@ -142,8 +120,6 @@ impl Catalog {
         self.by(tenant).change(change).await?.schema()
     }
 
-    /// # Errors
-    /// See [`ChangeError`].
     pub async fn create_schema_version(
         &self,
         tenant: Tenant,
@@ -156,10 +132,7 @@ impl Catalog {
         self.by(tenant).change(change).await?.schema_version()
     }
 
-    /// `expected_revision` is the revision that the caller read; none overwrites any revision.
-    ///
-    /// # Errors
-    /// See [`ChangeError`].
+    /// Updates a schema if it is at `expected_revision`. `None` matches any revision.
     pub async fn update_schema(
         &self,
         tenant: Tenant,
@@ -173,22 +146,16 @@ impl Catalog {
         self.by(tenant).change(change).await?.schema()
     }
 
-    /// # Errors
-    /// See [`ChangeError`].
     pub async fn delete_schema(&self, tenant: Tenant, id: &str) -> Result<(), ChangeError> {
         let change = Change::DeleteSchema { account: tenant.account(), id: id.to_owned() };
         self.by(tenant).change(change).await.map(drop)
     }
 
-    /// # Errors
-    /// See [`ChangeError`].
     pub async fn create_sink(&self, tenant: Tenant, sink: NewSink) -> Result<Arc<Sink>, ChangeError> {
         let (account, id) = (tenant.account(), SinkId::from_bytes(self.random_id()));
         self.by(tenant).change(Change::CreateSink { account, id, sink }).await?.sink()
     }
 
-    /// # Errors
-    /// See [`ChangeError`].
     pub async fn update_sink(
         &self,
         tenant: Tenant,
@@ -200,16 +167,11 @@ impl Catalog {
         self.by(tenant).change(Change::UpdateSink { account, id, sink, expected_revision }).await?.sink()
     }
 
-    /// # Errors
-    /// See [`ChangeError`].
     pub async fn delete_sink(&self, tenant: Tenant, id: SinkId) -> Result<(), ChangeError> {
         self.by(tenant).change(Change::DeleteSink { account: tenant.account(), id }).await.map(drop)
     }
 
-    /// The epoch of a new subscription is the catalog's revision of its creation, which is never used again.
-    ///
-    /// # Errors
-    /// See [`ChangeError`].
+    /// Creates a subscription. Its epoch is the catalog revision at creation, so epochs are never reused.
     pub async fn create_subscription(
         &self,
         tenant: Tenant,
@@ -222,10 +184,7 @@ impl Catalog {
         self.by(tenant).change(Change::CreateSubscription { account, subscription }).await?.subscription()
     }
 
-    /// `expected_revision` is the revision that the caller read; none overwrites any revision.
-    ///
-    /// # Errors
-    /// See [`ChangeError`].
+    /// Updates a subscription if it is at `expected_revision`. `None` matches any revision.
     pub async fn update_subscription(
         &self,
         tenant: Tenant,
@@ -238,16 +197,11 @@ impl Catalog {
         self.by(tenant).change(change).await?.subscription()
     }
 
-    /// # Errors
-    /// See [`ChangeError`].
     pub async fn delete_subscription(&self, tenant: Tenant, id: SubscriptionId) -> Result<(), ChangeError> {
         self.by(tenant).change(Change::DeleteSubscription { account: tenant.account(), id }).await.map(drop)
     }
 
-    /// Stops the deliveries of the subscription, or starts them again where they stopped.
-    ///
-    /// # Errors
-    /// See [`ChangeError`].
+    /// Pauses a subscription, or resumes it from where it was paused.
     pub async fn set_paused(
         &self,
         tenant: Tenant,
@@ -260,10 +214,7 @@ impl Catalog {
         self.by(tenant).change(change).await?.subscription()
     }
 
-    /// Lets the subscription begin anew at `start`; what is pending is cancelled.
-    ///
-    /// # Errors
-    /// See [`ChangeError`].
+    /// Restarts a subscription at `start`, and cancels its pending deliveries.
     pub async fn seek_subscription(
         &self,
         tenant: Tenant,
@@ -277,23 +228,18 @@ impl Catalog {
     }
 
     /// # Errors
-    /// If the change names what there is not, or leaves nobody to lead. See [`ChangeError`].
+    /// Fails if the change refers to something that does not exist, or would drain the last node.
     pub async fn change_cluster(&self, change: ClusterChange) -> Result<(), ChangeError> {
         self.change(Change::Cluster(change)).await.map(drop)
     }
 
-    /// Limits every account that has none of its own. What an account has above them stays.
-    ///
-    /// # Errors
-    /// See [`ChangeError`].
+    /// Sets the default account limits. Existing objects above the new limits are kept.
     pub async fn set_limits(&self, limits: AccountLimits) -> Result<(), ChangeError> {
         self.change(Change::SetLimits(limits)).await.map(drop)
     }
 
-    /// Forgets the audit records of each account up to this number, which are in the audit log.
-    ///
-    /// # Errors
-    /// See [`ChangeError`].
+    /// Removes each account's audit records, up to the given number, from the outbox. They must already be in the audit
+    /// log.
     pub async fn audit_written(&self, written: BTreeMap<AccountId, u64>) -> Result<(), ChangeError> {
         self.change(Change::AuditWritten(written)).await.map(drop)
     }
@@ -310,7 +256,8 @@ impl Catalog {
 
 fn check_document(document: &str, bytes_max: u64) -> Result<(), ChangeError> {
     if document.len() as u64 > bytes_max {
-        let problem = format!("is {} bytes long, but the limit for a schema is {bytes_max} bytes", document.len());
+        let problem =
+            format!("is {} bytes long, but the limit for a schema is {bytes_max} bytes", document.len());
         return Err(ChangeError::invalid("document", problem));
     }
     Ok(())

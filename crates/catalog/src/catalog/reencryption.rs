@@ -1,4 +1,4 @@
-//! Re-encryption at a start: checkpoint and log lose whatever was written in clear, or with an earlier key.
+//! Re-encryption at startup. Removes plaintext and data encrypted with old keys from the checkpoint and the log.
 
 use std::io;
 
@@ -15,7 +15,8 @@ struct RetainedCommands {
     have_current_key: bool,
 }
 
-/// Leaves files alone that cannot be read or decrypted: the group reports them when it opens.
+/// Re-encrypts the catalog's files. Skips files that cannot be read or decrypted, which the group reports when it
+/// opens.
 pub(super) async fn reencrypt(host: &Host, log: &Log, keys: &EncryptionKeys) -> io::Result<()> {
     if keys.is_empty() {
         return Ok(());
@@ -32,10 +33,12 @@ pub(super) async fn reencrypt(host: &Host, log: &Log, keys: &EncryptionKeys) -> 
     }
     if let Some(compaction) = compaction {
         let Ok(text) = keys.decrypt(compaction.state()).map(Vec::from) else { return Ok(()) };
-        // A program that stopped at a command of a newer one leaves a state that lacks that command.
+        // If an older binary stopped at a newer command, the checkpoint does not include that command.
         let is_whole = State::decode(&text).is_ok_and(|state| state.applied_index() >= commands.last_index);
         if is_whole && compaction.run(keys.encrypt(text)).await? {
-            tracing::info!("the catalog's files were re-encrypted and now need only the first encryption key");
+            tracing::info!(
+                "the catalog's files were re-encrypted and now need only the first encryption key"
+            );
             return Ok(());
         }
     }
@@ -45,7 +48,7 @@ pub(super) async fn reencrypt(host: &Host, log: &Log, keys: &EncryptionKeys) -> 
     Ok(())
 }
 
-/// None if the log is damaged. Blocking.
+/// Scans the retained commands. Returns `None` if the log is corrupt. Blocking.
 fn scan(log: &Log, keys: &EncryptionKeys) -> Option<RetainedCommands> {
     let bounds = log.bounds();
     let [mut next, end] =

@@ -1,4 +1,4 @@
-//! The whole catalog over a real group: its log on files in memory, its view in a directory.
+//! Tests of the catalog with a real Raft group, an in-memory log and an on-disk view.
 
 mod changes;
 mod starts;
@@ -13,13 +13,13 @@ use tokio::time::timeout;
 use super::*;
 use crate::{AccountLimits, ClusterChange, EventTypeStatus, NewEventType, NewKey, OwnLimits};
 
-/// Longer than anything here takes on a busy machine; a test that waits this long has failed.
+/// A timeout that is long enough for a heavily loaded machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Commands of [`Node::new`]: the broker and the limits.
+/// The number of commands that [`Node::new`] applies: node registration and limits.
 const SETUP_COMMANDS: u64 = 2;
 
-/// A catalog and what it stands on.
+/// A catalog and its dependencies.
 struct Node {
     files: MemoryFileSystem,
     dir: TempDir,
@@ -50,7 +50,7 @@ fn open_store(files: &MemoryFileSystem) -> Store {
     .unwrap()
 }
 
-/// A clock of which no two readings are equal.
+/// A clock that never returns the same time twice.
 struct TickingClock(AtomicU64);
 
 impl Clock for TickingClock {
@@ -91,12 +91,12 @@ impl Node {
         Self { files, dir, store, catalog }
     }
 
-    /// What a power cut now would leave of the log.
+    /// Returns the log as it would be after a power failure.
     fn files_after_crash(&self) -> MemoryFileSystem {
         self.files.crashed(|_| Keep::Nothing)
     }
 
-    /// What a killed process would leave of the view, once it has caught up with the changes.
+    /// Returns the view as it would be after a process kill, once it has caught up.
     async fn view_after_kill(&self) -> TempDir {
         self.view_is_stored().await;
         let dir = TempDir::new().unwrap();

@@ -105,7 +105,7 @@ fn sink_settings_from_a_later_version_wait_for_the_upgrade() {
 }
 
 #[test]
-fn a_newer_command_is_refused_by_its_version_alone() {
+fn newer_command_is_rejected_by_its_version() {
     let stored = br#"{"change":{"split_atom":[1,2]},"v":10,"who":"knows"}"#;
     assert_eq!(Command::decode(stored), Err(CommandError::Newer { version: 10 }));
 }

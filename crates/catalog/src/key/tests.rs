@@ -37,7 +37,7 @@ fn view_with(keys: &[(AccountId, KeyId, [u8; 32])]) -> View {
 }
 
 #[test]
-fn a_key_proves_its_own_account_and_no_other() {
+fn key_authenticates_only_its_own_account() {
     let (one, other) = (AccountId::from_bytes([1; 16]), AccountId::from_bytes([2; 16]));
     let (key, other_key) = (new_key(), new_key());
     let view = view_with(&[(one, key.id, key.secret_hash), (other, other_key.id, other_key.secret_hash)]);
@@ -83,7 +83,7 @@ fn only_the_exact_key_authenticates() {
 }
 
 #[test]
-fn a_key_that_has_ended_proves_nothing() {
+fn expired_or_revoked_key_does_not_authenticate() {
     let (account, key) = (AccountId::from_bytes([1; 16]), new_key());
     let mut view = view_with(&[(account, key.id, key.secret_hash)]);
     let ends: [(Option<u64>, Option<u64>, bool); 5] = [

@@ -57,7 +57,7 @@ fn a_checkpoint_replaces_only_an_older_state() {
 }
 
 #[test]
-fn entries_that_this_program_does_not_know_are_errors_and_change_nothing() {
+fn unknown_entries_fail_without_changing_the_state() {
     let before = history()[3].clone();
     let index = before.applied_index() + 1;
     for (kind, stored, expected) in [
@@ -77,7 +77,7 @@ fn entries_that_this_program_does_not_know_are_errors_and_change_nothing() {
 }
 
 #[test]
-fn a_state_of_a_cluster_above_this_program_is_refused() {
+fn state_with_a_newer_cluster_version_is_rejected() {
     let mut raised = history()[3].clone();
     Arc::make_mut(&mut Arc::make_mut(&mut raised.view).cluster).format_version = crate::FORMAT_VERSION + 1;
     let (mut machine, _shown) = begin(&State::default());
@@ -87,7 +87,7 @@ fn a_state_of_a_cluster_above_this_program_is_refused() {
 }
 
 #[test]
-fn nothing_is_shown_before_it_is_applied_and_nothing_older_after() {
+fn views_are_published_after_apply_and_never_regress() {
     let history = history();
     let (machine, shown) = begin(&history[4]);
     machine.publish(position(2));

@@ -34,7 +34,7 @@ pub(super) fn bootstrap(
     Ok(Object::Account(account))
 }
 
-/// The account leaves with all that it owns. Its events stay in the log until they expire.
+/// Deletes an account and everything it owns. Its events stay in the log until they expire.
 pub(super) fn delete(draft: &mut Draft<'_>, id: AccountId) -> Result<Object, ChangeError> {
     let view = draft.account(id)?;
     let in_use = |by: String| Err(ChangeError::InUse { kind: KIND, name: id.to_string(), by });
@@ -74,7 +74,7 @@ fn check(draft: &Draft<'_>, new: &NewAccount) -> Result<(), ChangeError> {
         let siblings = draft.view.accounts.values().filter(|view| is_sibling(view));
         check_limit(KIND, siblings.count(), draft.view.limits_of(parent).subaccounts_max)?;
     }
-    // Two accounts of one family would receive each other's events.
+    // Otherwise a parent and its subaccounts could receive each other's events.
     let taken = |view: &Arc<AccountView>| {
         is_sibling(view) && view.account.name == new.name
             || new.parent.is_none() && view.account.id.family() == new.id.family()

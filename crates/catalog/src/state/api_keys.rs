@@ -1,4 +1,4 @@
-//! Keys of accounts. An ended key stays for a while, so that its owner sees what became of it.
+//! API keys. Expired and revoked keys are retained for a while so that their owner can see their status.
 
 use std::sync::Arc;
 
@@ -8,9 +8,9 @@ use super::{Draft, Object, check_limit, check_revision};
 use crate::{AccountView, ApiKey, ChangeError, ObjectKind, Role, command::KeyRecord, names};
 
 const KIND: ObjectKind = ObjectKind::ApiKey;
-/// Live keys that one account may have.
+/// The maximum number of valid keys per account.
 const KEYS_MAX: u64 = 100;
-/// Ended keys that one account keeps; the one that ended first leaves for one more.
+/// The maximum number of expired or revoked keys retained per account. The first to become invalid is evicted first.
 const ENDED_KEYS_MAX: usize = 100;
 
 impl Draft<'_> {
@@ -55,7 +55,7 @@ impl Draft<'_> {
         Ok(successor)
     }
 
-    /// A key that was revoked before stays as it is.
+    /// Revokes a key. Idempotent.
     pub(super) fn revoke_key(&mut self, account: AccountId, id: KeyId) -> Result<Object, ChangeError> {
         let old = self.key_to_change(account, id)?;
         if old.revoked.is_some() {
@@ -130,7 +130,7 @@ impl Draft<'_> {
         Ok(Object::ApiKey(key))
     }
 
-    /// The key `id`, if its author read it as it is.
+    /// Returns the key `id` if it is at the revision that the caller read.
     fn key_to_change(&self, account: AccountId, id: KeyId) -> Result<Arc<ApiKey>, ChangeError> {
         let found = self.account(account)?.keys.get(&id).cloned();
         let found = found.ok_or_else(|| ChangeError::NotFound { kind: KIND, name: id.to_string() })?;
@@ -144,7 +144,7 @@ impl Draft<'_> {
     }
 }
 
-/// The key that signs the account's webhooks, or will when its predecessor ends.
+/// Returns the key that signs the account's webhooks, or that will once its predecessor expires.
 fn signing_key(view: &AccountView) -> Option<&Arc<ApiKey>> {
     let signs = |key: &&Arc<ApiKey>| key.signing_secret.is_some() && key.revoked.is_none();
     view.keys.values().filter(signs).filter(|key| key.successor.is_none()).max_by_key(|key| key.revision)

@@ -1,4 +1,4 @@
-//! Audit records are the difference between two views, so no kind of command can forget its own.
+//! Derives audit records by diffing two views, so that no command can omit its record.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 use super::{Draft, Object};
 use crate::{AccountView, Actor, ApiKey, AuditRecord, ClusterView, EventType, Schema, View, differing};
 
-/// Records that wait in one account. A change is never refused for its record: it may be the one that mends the cluster.
+/// The maximum number of queued records per account. A full outbox never blocks a change, because that change might be
+/// the one that repairs the cluster.
 const WAITING_MAX: usize = 1000;
-/// A record's number is the catalog's revision, and its place in the change in so many bits.
+/// A record number consists of the catalog revision and, in this many low bits, the record's index within the change.
 const PLACE_BITS: u32 = 20;
 
 struct ObjectChange {
@@ -24,7 +25,7 @@ struct ObjectChange {
     after: Option<Value>,
 }
 
-/// Records each object that differs from `before`, for its account and for that of the actor.
+/// Records each object that differs from `before`, in both the owner's account and the actor's.
 pub(super) fn record(draft: &mut Draft<'_>, before: &View, actor: Actor) {
     let mut changes = Vec::new();
     for (id, old, new) in differing(&before.accounts, &draft.view.accounts) {
@@ -58,7 +59,7 @@ pub(super) fn record(draft: &mut Draft<'_>, before: &View, actor: Actor) {
     }
 }
 
-/// Forgets the records of each account up to this number, which are in the audit log.
+/// Removes each account's records, up to the given number, after they have been written to the audit log.
 pub(super) fn forget(draft: &mut Draft<'_>, written: BTreeMap<AccountId, u64>) -> Object {
     for (account, last) in written {
         if let Ok(view) = draft.edit(account) {

@@ -1,7 +1,7 @@
-//! Brokers, and the replicas placed on them.
+//! Nodes and replica placement.
 //!
-//! Ids come from the log: a replica's id is the index of the command that placed it, a joining broker's id the index
-//! of the command that registered it. Indexes never repeat, so no id does, even after its owner was removed.
+//! IDs are log indexes. A replica's ID is the index of the command that placed it, and a joining node's ID is the index
+//! of the command that registered it. An ID is therefore never reused.
 
 use std::sync::Arc;
 
@@ -14,20 +14,20 @@ use crate::{
     command::NewBroker,
 };
 
-/// Ids up to this one belong to the first members of group 0.
+/// IDs up to this value are reserved for the initial members of group 0.
 const FOUNDERS_MAX: u64 = 5;
 
-/// The part of a draft that a change of the cluster may touch: no account.
+/// The part of a draft that a cluster change may modify. Excludes accounts.
 pub(super) struct ClusterDraft<'a> {
     pub(super) now: Timestamp,
-    /// The command's place in the log.
+    /// The command's log index.
     pub(super) index: u64,
     pub(super) cluster: &'a mut Arc<ClusterView>,
     pub(super) changed: &'a mut bool,
 }
 
 impl ClusterDraft<'_> {
-    /// Answers with the broker of this incarnation, registered now or before.
+    /// Registers the node with this incarnation if necessary, and returns it.
     pub(super) fn register_broker(&mut self, new: NewBroker) -> Result<Object, ChangeError> {
         if let Some(registered) = self.cluster.broker_of(new.incarnation) {
             return Ok(Object::Broker(registered.clone()));
@@ -38,7 +38,7 @@ impl ClusterDraft<'_> {
                 let problem = format!("is {founder}, but initial members are numbered 1 to {FOUNDERS_MAX}");
                 return Err(ChangeError::invalid("broker.founder", problem));
             }
-            // The index could become a founder's id: a later one cannot.
+            // This index is in the range reserved for initial members. A later index will not be.
             None if self.index <= FOUNDERS_MAX => return Err(ChangeError::Unavailable),
             None => BrokerId(self.index),
         };
@@ -51,7 +51,7 @@ impl ClusterDraft<'_> {
         Ok(Object::Broker(broker))
     }
 
-    /// Answers with the broker that is expected instead. It keeps the same partitions, as new replicas.
+    /// Replaces a node and returns its replacement, which gets new replicas of the same partitions.
     pub(super) fn replace_broker(&mut self, old: BrokerId, address: String) -> Result<Object, ChangeError> {
         let brokers = &self.cluster.brokers;
         if !brokers.contains_key(&old) {
@@ -78,7 +78,7 @@ impl ClusterDraft<'_> {
         Ok(Object::Broker(new))
     }
 
-    /// Places another replica where `lost` was; nothing changes if that was done before.
+    /// Replaces the replica `lost` with a new one. Idempotent.
     pub(super) fn replace_replica(
         &mut self,
         partition: PartitionId,
@@ -96,7 +96,7 @@ impl ClusterDraft<'_> {
         Ok(Object::Nothing)
     }
 
-    /// Binds the number to one data directory: an empty one never gets it again.
+    /// Binds the node ID to one data directory, so that an empty directory can never claim it again.
     pub(super) fn join_broker(&mut self, id: BrokerId, incarnation: [u8; 16]) -> Result<Object, ChangeError> {
         match self.cluster.brokers.get(&id) {
             None => Err(ChangeError::NotFound { kind: ObjectKind::Broker, name: id.to_string() }),
@@ -112,7 +112,7 @@ impl ClusterDraft<'_> {
         }
     }
 
-    /// Places replicas of those `partitions` that have none on the broker yet.
+    /// Places a replica of each of `partitions` on the node, unless it already has one.
     pub(super) fn assign_replicas(
         &mut self,
         broker: BrokerId,
@@ -131,7 +131,7 @@ impl ClusterDraft<'_> {
         Ok(Object::Nothing)
     }
 
-    /// Removes the replicas of `partitions` from the broker; those that are not there are skipped.
+    /// Removes the node's replicas of `partitions`, skipping any that do not exist.
     pub(super) fn remove_replicas(
         &mut self,
         broker: BrokerId,
@@ -152,7 +152,7 @@ impl ClusterDraft<'_> {
         Ok(Object::Nothing)
     }
 
-    /// Nothing is changed if the cluster is so already.
+    /// Applies a cluster change. Does nothing if the cluster is already in that state.
     pub(super) fn change_cluster(&mut self, change: ClusterChange) -> Result<Object, ChangeError> {
         let changed = change.made_in(self.cluster)?;
         if changed != **self.cluster {

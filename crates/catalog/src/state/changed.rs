@@ -1,4 +1,4 @@
-//! The object of an accepted command, of the kind that its proposer expects.
+//! Converts the result of an accepted command to the object type that the proposer expects.
 
 use std::sync::Arc;
 
@@ -66,7 +66,7 @@ impl Changed {
 }
 
 impl Object {
-    /// The change is applied, so the proposer has to read what it did.
+    /// Reports an unknown outcome: the change was applied, so the proposer must read its result.
     fn unexpected(&self) -> ChangeError {
         tracing::error!(object = ?self, "catalog command returned an unexpected kind of object");
         ChangeError::Unknown

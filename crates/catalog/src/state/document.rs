@@ -1,4 +1,4 @@
-//! The state as bytes: one versioned JSON document, the same bytes for the same state.
+//! Serializes the state as one deterministic, versioned JSON document.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -27,7 +27,7 @@ pub(crate) struct StateHeader {
     pub(crate) revision: u64,
 }
 
-/// Stored form of a position.
+/// The stored form of a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PositionRecord {
     term: u64,
@@ -86,7 +86,8 @@ impl State {
         serde_json::to_vec(&written).expect("a state has only text keys and no failing serializer")
     }
 
-    /// True if the document is of this program's version, and `self` contains all its commands. Decodes no object.
+    /// Returns whether the document has this binary's version and `self` includes all of its commands. Does not decode
+    /// the objects.
     pub(crate) fn contains(&self, bytes: &[u8]) -> bool {
         serde_json::from_slice(bytes).is_ok_and(|DocumentPosition { v, applied }| {
             v == VERSION && applied.index <= self.applied_index()
@@ -104,7 +105,7 @@ impl State {
         if !read.cluster.is_readable() {
             return Err(DocumentError::Newer);
         }
-        // A change goes to the account that an object names: one of another account would be changed there.
+        // Changes are routed by an object's account ID, so a mismatched object would modify the wrong account.
         if !read.accounts.iter().all(|(id, view)| view.is_of(*id)) {
             return Err(DocumentError::Malformed);
         }

@@ -1,4 +1,4 @@
-//! Event types: a type's schema exists, and a schema that a subscription pins is not exchanged under it.
+//! Event types. A type's schema must exist, and cannot be swapped while a subscription pins one of its versions.
 
 use std::sync::Arc;
 
@@ -100,8 +100,9 @@ fn check(view: &AccountView, new: &NewEventType) -> Result<(), ChangeError> {
     names::check_event_type("event_type.name", &new.name)?;
     names::check_description("event_type.description", &new.description)?;
     if let Some(owner) = view.system.owner.filter(|owner| new.is_system && *owner != view.account.id) {
-        let problem =
-            format!("can be set only by account {owner}, which owns the existing system types: use a key from that account");
+        let problem = format!(
+            "can be set only by account {owner}, which owns the existing system types: use a key from that account"
+        );
         return Err(ChangeError::invalid("event_type.system", problem));
     }
     match &new.schema {
@@ -113,7 +114,7 @@ fn check(view: &AccountView, new: &NewEventType) -> Result<(), ChangeError> {
     }
 }
 
-/// The subscriptions that name a type of `owner`, in whatever account.
+/// Returns the subscriptions, in any account, that select a type owned by `owner`.
 fn users<'a>(
     all: &'a View,
     owner: &'a AccountView,
@@ -138,7 +139,7 @@ fn check_unused(event_type: &EventType, user: Option<&Arc<Subscription>>) -> Res
     })
 }
 
-/// A pinned version number means nothing under another schema.
+/// Checks that no subscription pins a version, which would be meaningless under a different schema.
 fn check_unpinned(all: &View, view: &AccountView, event_type: &EventType) -> Result<(), ChangeError> {
     for user in users(all, view, event_type) {
         let pin = user.types.iter().find(|one| one.event_type == event_type.name);

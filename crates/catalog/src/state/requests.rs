@@ -1,4 +1,4 @@
-//! Repeated requests: the second command of a request id changes nothing and is answered with the object of the first.
+//! Idempotent requests. A command that repeats a request ID changes nothing and returns the original object.
 
 use std::sync::Arc;
 
@@ -7,10 +7,10 @@ use fanfare_model::AccountId;
 use super::{Draft, Object};
 use crate::{ChangeError, ObjectKind, RequestId, RequestRecord, RequestedObject, request::PER_ACCOUNT_MAX};
 
-/// The object that `request` made or changed before, as it is now; none if the request is new.
+/// Returns the current state of the object that `request` created or changed, or `None` if the request is new.
 ///
 /// # Errors
-/// If the id is malformed or was used for another request, or the object is deleted.
+/// Fails if the ID is malformed or was used for a different request, or if the object has been deleted.
 pub(super) fn repeated(
     draft: &Draft<'_>,
     account: AccountId,
@@ -26,7 +26,7 @@ pub(super) fn repeated(
         return Err(ChangeError::RequestReused { id: id.clone() });
     }
     let object = match &record.object {
-        // An operator's request may have made them for another account.
+        // An operator's request may have created these in another account.
         RequestedObject::Account(id) => {
             draft.view.account(*id).map(|view| Object::Account(Arc::new(view.account.clone())))
         }
@@ -44,8 +44,8 @@ pub(super) fn repeated(
     object.map(Some).ok_or_else(|| not_found(&record.object))
 }
 
-/// Keeps the id of a request that made or changed `object`. Ids that are no longer kept leave, and the oldest one
-/// where there are too many.
+/// Records the ID of a request that created or changed `object`. Evicts expired IDs, and the oldest ID if there are too
+/// many.
 pub(super) fn keep(
     draft: &mut Draft<'_>,
     account: AccountId,
@@ -68,7 +68,7 @@ pub(super) fn keep(
 }
 
 impl Object {
-    /// The object as a request's record names it; none if no request of a tenant makes such objects.
+    /// Returns the reference to store with the request, or `None` if tenant requests never create this kind of object.
     fn requested(&self) -> Option<RequestedObject> {
         match self {
             Self::Account(account) => Some(RequestedObject::Account(account.id)),
@@ -85,7 +85,7 @@ impl Object {
     }
 }
 
-/// The request was carried out, and its object was deleted since.
+/// Returns the error for a retried request whose object has since been deleted.
 fn not_found(object: &RequestedObject) -> ChangeError {
     let (kind, name) = match object {
         RequestedObject::Account(id) => (ObjectKind::Account, id.to_string()),

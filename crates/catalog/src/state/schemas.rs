@@ -1,4 +1,4 @@
-//! Schemas: versions are only ever added.
+//! Schemas. Versions are append-only.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::{
 
 const KIND: ObjectKind = ObjectKind::Schema;
 
-/// Versions that one schema may have.
+/// The maximum number of versions per schema.
 const VERSIONS_MAX: u64 = 100;
 
 impl Draft<'_> {
@@ -41,7 +41,7 @@ impl Draft<'_> {
         document: String,
     ) -> Result<Object, ChangeError> {
         let mut schema = find(self.account(account)?, &id)?.clone();
-        // The new document was compared with the latest version of then.
+        // Compatibility was checked against the latest version at the expected revision.
         check_revision(KIND, &id, self.expected_revision, schema.revision)?;
         check_limit(ObjectKind::SchemaVersion, schema.versions.len(), VERSIONS_MAX)?;
         check_documents(self.account(account)?, self.view.limits_of(account), document.len())?;
@@ -93,7 +93,7 @@ fn find<'a>(view: &'a AccountView, id: &str) -> Result<&'a Schema, ChangeError> 
     found.ok_or_else(|| ChangeError::NotFound { kind: KIND, name: id.to_owned() })
 }
 
-/// Refuses a schema that exists already, or for which the account has no room.
+/// Checks that the schema does not exist and that the account is below its schema limit.
 fn check_new(view: &AccountView, limits: AccountLimits, schema: &Schema) -> Result<(), ChangeError> {
     if view.schema(&schema.id).is_some() {
         return Err(ChangeError::Exists { kind: KIND, name: schema.id.clone() });
@@ -102,7 +102,7 @@ fn check_new(view: &AccountView, limits: AccountLimits, schema: &Schema) -> Resu
     check_documents(view, limits, schema.versions[0].document.len())
 }
 
-/// Refuses documents of `added_bytes` beyond what the account may have with those it has.
+/// Checks that `added_bytes` more would not exceed the account's limit on total schema size.
 fn check_documents(view: &AccountView, limits: AccountLimits, added_bytes: usize) -> Result<(), ChangeError> {
     let limit = limits.schema_documents_bytes_max;
     let versions = view.schemas.values().flat_map(|schema| &schema.versions);

@@ -1,4 +1,4 @@
-//! Sinks: the kind never changes, and an update holds the whole configuration, with its secrets.
+//! Sinks. The kind is immutable, and an update contains the complete configuration, including secrets.
 //!
 //! The catalog does not interpret the settings of a sink. The `sinks` crate validates them before they are proposed.
 

@@ -1,7 +1,7 @@
-//! Subscriptions: everything they name exists for as long as they do.
+//! Subscriptions. The objects that a subscription refers to cannot be deleted while it exists.
 //!
-//! A subscription's epoch is the catalog's revision of its creation, or of the last time that it began anew, so none is ever
-//! used twice. An update raises only the revision, and cancels nothing.
+//! A subscription's epoch is the catalog revision of its creation or last seek, so epochs are never reused. An update
+//! increases only the revision, and does not cancel deliveries.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -97,7 +97,7 @@ impl Draft<'_> {
         self.turn(resumed)
     }
 
-    /// Pausing what is paused, like resuming what runs, is no change.
+    /// Pauses or resumes a subscription. Idempotent.
     fn turn(&mut self, turned: Subscription) -> Result<Object, ChangeError> {
         let stored = find(self.account(turned.account)?, turned.id)?;
         check_revision(KIND, &turned.id.to_string(), self.expected_revision, stored.revision)?;
@@ -116,7 +116,7 @@ impl Draft<'_> {
     }
 }
 
-/// The subscription begins anew at `start`, under an epoch of its own: partitions cancel what is pending.
+/// Restarts the subscription at `start` with a new epoch, which makes partitions cancel its pending deliveries.
 pub(super) fn seek(
     draft: &mut Draft<'_>,
     account: AccountId,
@@ -137,7 +137,7 @@ pub(super) fn seek(
     draft.put_subscription(sought)
 }
 
-/// The sinks that keep events after the update with the revision `until`.
+/// Returns the previous sinks that still receive events after the update at revision `until`.
 fn earlier_sinks(
     view: &AccountView,
     old: &Subscription,
@@ -164,7 +164,7 @@ fn find(view: &AccountView, id: SubscriptionId) -> Result<&Arc<Subscription>, Ch
     found.ok_or_else(|| ChangeError::NotFound { kind: KIND, name: id.to_string() })
 }
 
-/// The types that `stored` has already may stay, whatever their status has become.
+/// Validates a subscription. Types that `stored` already selects are allowed regardless of their current status.
 fn check(
     view: &AccountView,
     spec: &NewSubscription,
@@ -250,7 +250,9 @@ fn check_type(view: &AccountView, index: usize, one: &SubscribedType, held: bool
             return refuse(format!("event type {name} is restricted and does not accept new subscriptions"));
         }
         EventTypeStatus::Discontinued => {
-            return refuse(format!("event type {name} is discontinued and does not accept new subscriptions"));
+            return refuse(format!(
+                "event type {name} is discontinued and does not accept new subscriptions"
+            ));
         }
     }
     match one.schema_version {

@@ -71,7 +71,7 @@ fn furniture() -> Vec<Change> {
     ]
 }
 
-/// Stored commands that make, change and delete at least one object of each kind; the first stands at index 1.
+/// Returns encoded commands that create, update and delete each kind of object, starting at index 1.
 pub(crate) fn commands() -> Vec<Vec<u8>> {
     let mut changes = furniture();
     changes.extend([
@@ -214,7 +214,7 @@ fn state_matches_the_golden_file() {
 }
 
 #[test]
-fn a_state_of_another_version_is_refused() {
+fn state_with_a_different_version_is_rejected() {
     let stored = String::from_utf8(Replica::furnished().state.encode()).unwrap();
     let newer = r#"{"v":2,"anything":[]}"#;
     assert_eq!(State::decode(newer.as_bytes()), Err(DocumentError::Newer));
@@ -233,7 +233,7 @@ fn a_newer_command_stops_the_state_where_it_is() {
 }
 
 #[test]
-fn accounts_take_partitions_in_turn() {
+fn accounts_are_assigned_partitions_round_robin() {
     let mut replica = Replica::new();
     for number in 0..14_u8 {
         let new = account(AccountId::from_bytes([number; 16]), &format!("tenant {number}"));
@@ -246,7 +246,7 @@ fn accounts_take_partitions_in_turn() {
 }
 
 #[test]
-fn bootstrap_makes_an_account_and_its_key_once() {
+fn bootstrap_creates_an_account_and_its_key_once() {
     let mut replica = Replica::new();
     let bootstrap = |id| Change::Bootstrap {
         account: account(AccountId::from_bytes([id; 16]), &format!("tenant {id}")),
@@ -279,7 +279,7 @@ fn every_change_has_a_revision_of_its_own() {
 }
 
 #[test]
-fn a_subscription_that_begins_anew_has_another_epoch_and_keeps_the_rest() {
+fn seek_changes_the_epoch_and_preserves_settings() {
     let mut replica = Replica::furnished();
     let before = replica.account().subscriptions[&SUBSCRIPTION].clone();
     let seek = Change::SeekSubscription { account: ACCOUNT, id: SUBSCRIPTION, start: StartAt::Earliest };
@@ -289,7 +289,7 @@ fn a_subscription_that_begins_anew_has_another_epoch_and_keeps_the_rest() {
 }
 
 #[test]
-fn pausing_twice_is_pausing_once() {
+fn pausing_is_idempotent() {
     let mut replica = Replica::furnished();
     let pause = || Change::PauseSubscription { account: ACCOUNT, id: SUBSCRIPTION };
     let resume = || Change::ResumeSubscription { account: ACCOUNT, id: SUBSCRIPTION };
@@ -365,7 +365,7 @@ fn a_checkpoint_whose_objects_name_another_account_is_malformed() {
         let view = Arc::make_mut(&mut state.view).accounts.get_mut(&ACCOUNT).unwrap();
         change(Arc::make_mut(view), other);
         assert_eq!(State::decode(&state.encode()), Err(DocumentError::Malformed), "case {case}");
-        // A replica that holds such a state refuses the change in order.
+        // A replica that holds such a state rejects the change cleanly.
         let pause =
             Command::new(Timestamp(9_999), Change::PauseSubscription { account: ACCOUNT, id: SUBSCRIPTION });
         let position = Position { term: 1, leader: 7, index: 100 };

@@ -1,4 +1,4 @@
-//! A store whose records are encrypted. Their keys, which are ids and names, are not.
+//! A view store that encrypts its values. Record keys, which contain IDs and names, are not encrypted.
 
 use super::{Operation, ViewStore, ViewStoreError, Visit};
 use crate::EncryptionKeys;
@@ -9,7 +9,8 @@ pub(super) struct EncryptedView<S> {
 }
 
 impl<S: ViewStore> ViewStore for EncryptedView<S> {
-    /// None of a record that the keys of now would not write: the view is built again, and nothing is left of it.
+    /// Returns `None` for a record that was not written with the current key. This forces a rebuild, which removes the
+    /// old data.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ViewStoreError> {
         let stored = self.store.get(key)?.filter(|stored| self.keys.is_current(stored));
         stored.map(|stored| decrypt(&self.keys, key, &stored)).transpose()

@@ -1,12 +1,12 @@
-//! Keys of the view's store: every object's key begins with the account that owns the object.
+//! Record keys in the view store. Every object key starts with the ID of the owning account.
 
 use fanfare_model::AccountId;
 
-/// Keys of the records that belong to no account. Shorter than any object's key.
+/// The keys of records that belong to no account. They are shorter than any object key.
 pub(super) const HEADER: &[u8] = b"header";
 pub(super) const CLUSTER: &[u8] = b"cluster";
 
-/// Kind of the object under a key. The numbers are stored; an account sorts before its objects.
+/// The kind of object that a key identifies. The numbers are persisted, and make an account sort before its objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
@@ -36,7 +36,7 @@ impl Kind {
     }
 }
 
-/// The account's 16 bytes, the kind, and the object's own name or id.
+/// Encodes a key as the 16-byte account ID, the kind, and the object's name or ID.
 pub(super) fn encode(account: AccountId, kind: Kind, name: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(17 + name.len());
     key.extend_from_slice(account.as_bytes());
@@ -45,7 +45,7 @@ pub(super) fn encode(account: AccountId, kind: Kind, name: &[u8]) -> Vec<u8> {
     key
 }
 
-/// Account and kind of a stored key; none if it is no object's key.
+/// Returns the account and kind of an object key, or `None` for any other key.
 pub(super) fn decode(key: &[u8]) -> Option<(AccountId, Kind)> {
     let (account, rest) = key.split_first_chunk::<16>()?;
     Some((AccountId::from_bytes(*account), Kind::from_number(*rest.first()?)?))

@@ -1,4 +1,4 @@
-//! A view's store in memory: loses unflushed records in a crash, and fails on demand in tests.
+//! An in-memory view store for tests. Simulates crashes and injects failures.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -8,8 +8,8 @@ use super::{Operation, ViewStore, ViewStoreError, Visit};
 
 type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Stands in for the view's directory in a simulation: clones share the records, so that a restarted catalog finds
-/// what an earlier one flushed.
+/// Replaces the view directory in simulations. Clones share records, so a restarted catalog sees what the previous one
+/// flushed.
 #[derive(Clone, Default)]
 pub struct MemoryView {
     disk: Arc<Mutex<Disk>>,
@@ -24,14 +24,14 @@ struct Disk {
 }
 
 impl MemoryView {
-    /// A copy that later changes of this one do not reach: what a crash leaves to the next catalog.
+    /// Returns an independent copy with the contents that would survive a crash.
     #[must_use]
     pub fn detached(&self) -> Self {
         let disk = self.disk.lock().clone();
         Self { disk: Arc::new(Mutex::new(disk)) }
     }
 
-    /// Power off: records that were not flushed are gone.
+    /// Simulates power loss by discarding unflushed records.
     pub fn crash(&self) {
         let mut disk = self.disk.lock();
         disk.written = disk.flushed.clone();
@@ -57,7 +57,7 @@ impl MemoryView {
         self.disk.lock().written.clone()
     }
 
-    /// Changes a record behind the store's back.
+    /// Modifies a record directly, to simulate corruption.
     #[cfg(test)]
     pub(super) fn tamper(&self, change: impl FnOnce(&mut Records)) {
         let mut disk = self.disk.lock();

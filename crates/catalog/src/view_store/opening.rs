@@ -1,7 +1,9 @@
-//! Opening the view: a store that fits the log is used, any other is replaced by an empty one, with the reason.
+//! Opens the stored view. A store that does not match the log is replaced with an empty one, and the reason is
+//! reported.
 //!
-//! A damaged sled directory can end the process instead of answering. So a marker file is written before the
-//! directory is opened and removed after it was read: a start that finds the marker sets the directory aside.
+//! sled can abort the process when it opens a corrupt directory. A marker file is therefore written before the
+//! directory is opened and removed after it has been read. If the marker exists at startup, the directory is moved
+//! aside.
 
 use std::{
     error::Error,
@@ -20,41 +22,41 @@ use super::{
 };
 use crate::{EncryptionKeys, OpenError, machine::Applied};
 
-/// Damaged directories that are kept for an investigation.
+/// The number of corrupt directories retained for debugging.
 const SET_ASIDE_MAX: u64 = 2;
 
-/// The place of the catalog's view.
+/// Where the catalog's view is stored.
 #[derive(Clone)]
 pub enum ViewStorage {
-    /// A directory on disk, made if it is missing. It can be deleted while the catalog is closed.
+    /// A directory, created if it is missing. It can be deleted while the catalog is closed.
     Directory(PathBuf),
-    /// Memory, in a simulation.
+    /// In memory, for simulations.
     Memory(MemoryView),
 }
 
-/// The state that a start began with, besides checkpoint and log.
+/// How the stored view was used at startup.
 #[derive(Clone, Debug)]
 pub(crate) enum ViewStart {
-    /// The state began as the view's, at this log index.
+    /// The state was loaded from the stored view at this log index.
     Used { index: u64 },
-    /// The state began as the checkpoint's; the view is being built again.
+    /// The state was loaded from the checkpoint, and the stored view is being rebuilt.
     Rebuilt { reason: RebuildReason },
 }
 
-/// A stored view was of no use.
+/// The reason a stored view could not be used.
 #[derive(Clone, Debug)]
 pub(crate) enum RebuildReason {
-    /// No view was ever completely written with the encryption key of now.
+    /// No complete view exists for the current encryption key.
     Missing,
     /// The log begins after the view's position.
     Behind,
     /// The log ends before the view's position.
     Ahead,
-    /// The view belongs to another log, or to a program of another version.
+    /// The view belongs to a different log or a different binary version.
     Foreign,
-    /// The previous start ended while it opened the view. Its directory was set aside.
+    /// The previous startup was interrupted while opening the view. The directory was moved aside.
     Interrupted,
-    /// The directory was set aside.
+    /// The view was corrupt. The directory was moved aside.
     Damaged(ViewStoreError),
 }
 
@@ -65,7 +67,9 @@ impl fmt::Display for RebuildReason {
             Self::Behind => f.write_str("the stored view was behind the log"),
             Self::Ahead => f.write_str("the stored view was ahead of the log"),
             Self::Foreign => f.write_str("the stored view belonged to a different log or binary"),
-            Self::Interrupted => f.write_str("the previous startup was interrupted while opening the stored view"),
+            Self::Interrupted => {
+                f.write_str("the previous startup was interrupted while opening the stored view")
+            }
             Self::Damaged(error) => {
                 write!(f, "the stored view was corrupt: {error}")?;
                 let mut cause = error.source();
@@ -79,7 +83,7 @@ impl fmt::Display for RebuildReason {
     }
 }
 
-/// A view that fits the log.
+/// A stored view that matches the log.
 pub(crate) struct OpenedView {
     pub(super) store: Arc<dyn ViewStore>,
     pub(super) stored: StoredView,
@@ -88,7 +92,7 @@ pub(crate) struct OpenedView {
 
 impl OpenedView {
     /// # Errors
-    /// If the directory, or an empty store in it, cannot be made. An unusable store is no error.
+    /// Fails if the directory or an empty store cannot be created. An unusable store is not an error.
     pub(crate) async fn open(
         storage: ViewStorage,
         environment: &Environment,
@@ -104,13 +108,13 @@ impl OpenedView {
         }
     }
 
-    /// The state of the view; the empty one if the view is to be built again.
+    /// Returns the stored state, or the empty state if the view must be rebuilt.
     pub(crate) fn applied(&self) -> Applied {
         let StoredView { state, position, .. } = &self.stored;
         Applied { state: state.clone(), position: position.unwrap_or_default() }
     }
 
-    /// The log index of the stored state; 0 of an empty store.
+    /// Returns the log index of the stored state, or 0 for an empty store.
     pub(crate) fn stored_index(&self) -> u64 {
         self.stored.position.map_or(0, |position| position.index)
     }
@@ -125,7 +129,7 @@ impl OpenedView {
         }
     }
 
-    /// The view in `store`, if it fits the log. Blocking.
+    /// Loads the view in `store` if it matches the log. Blocking.
     fn load(store: Arc<dyn ViewStore>, identity: Identity, log: &Log) -> Result<Self, RebuildReason> {
         let stored = StoredView::load(&*store, identity)?;
         let index = check_position(&stored, log)?;
@@ -137,7 +141,7 @@ impl OpenedView {
     }
 }
 
-/// The directory that holds the store's own directory, the marker, and directories that were set aside.
+/// The parent directory of the store, the marker file and any directories that were moved aside.
 struct ViewDirectory<'a> {
     directory: PathBuf,
     environment: &'a Environment,
@@ -155,7 +159,7 @@ impl ViewDirectory<'_> {
         }
     }
 
-    /// The stored view, if it can be used.
+    /// Returns the stored view if it is usable.
     async fn use_stored(&self) -> io::Result<Result<OpenedView, RebuildReason>> {
         fs::create_dir_all(&self.directory).await?;
         if fs::try_exists(self.marker_path()).await? {
@@ -164,7 +168,7 @@ impl ViewDirectory<'_> {
         if !fs::try_exists(self.store_path()).await? {
             return Ok(Err(RebuildReason::Missing));
         }
-        // The marker comes before sled: should sled end the process, the next start finds the marker.
+        // Write the marker first, so that the next startup finds it if sled aborts the process.
         fs::write(self.marker_path(), b"").await?;
         let (path, identity, log) = (self.store_path(), self.identity, self.log.clone());
         let keys = self.keys.clone();
@@ -189,7 +193,7 @@ impl ViewDirectory<'_> {
         let store = store.unwrap_or(Err(ViewStoreError::EnginePanicked));
         let store =
             store.map_err(|source| OpenError::ViewStore { directory: self.directory.clone(), source })?;
-        // The directory that the marker warned of is out of the way.
+        // The directory that the marker referred to is gone.
         match fs::remove_file(self.marker_path()).await {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(self.directory_error(error)),
             Ok(()) | Err(_) => {}
@@ -198,7 +202,7 @@ impl ViewDirectory<'_> {
         Ok(OpenedView::empty(Arc::new(store), reason))
     }
 
-    /// Makes room for a new store. A damaged one is kept for an investigation.
+    /// Removes the old store. A corrupt store is moved aside for debugging.
     async fn clear(&self, reason: &RebuildReason) -> io::Result<()> {
         if !fs::try_exists(self.store_path()).await? {
             return Ok(());
@@ -239,7 +243,7 @@ impl ViewDirectory<'_> {
     }
 }
 
-/// The index of the view's position, if the log holds or has purged exactly the entry at that position. Blocking.
+/// Returns the view's log index, if the log contains or has purged exactly that entry. Blocking.
 fn check_position(stored: &StoredView, log: &Log) -> Result<u64, RebuildReason> {
     let Some(position) = stored.position else { return Err(RebuildReason::Missing) };
     let bounds = log.bounds();
@@ -256,6 +260,6 @@ fn check_position(stored: &StoredView, log: &Log) -> Result<u64, RebuildReason> 
             Err(error) => return Err(RebuildReason::Damaged(ViewStoreError::Log(Arc::new(error)))),
         },
     };
-    // Another term or leader at the same index is the history of another log.
+    // A different term or leader at the same index means that the view came from another log.
     if logged == position { Ok(position.index) } else { Err(RebuildReason::Foreign) }
 }

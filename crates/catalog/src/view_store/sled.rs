@@ -1,13 +1,13 @@
-//! The view in sled: one tree, so that one batch is atomic.
+//! The sled view store. It uses a single tree so that batches are atomic.
 //!
-//! sled's flush does not reach the disk's own cache, so a power cut may take flushed records away. The next start
-//! finds the store behind the log or damaged and builds it again.
+//! sled's flush does not flush the disk's write cache, so a power failure can lose flushed records. The next startup
+//! detects that the store is stale or corrupt, and rebuilds it.
 
 use std::{path::Path, sync::Arc};
 
 use super::{Operation, ViewStore, ViewStoreError, Visit};
 
-/// sled's default is a gigabyte. The store is read only at a start, and a cached page takes several times its size.
+/// sled defaults to 1 GiB. The store is read only at startup, and a cached page uses several times its size in memory.
 const CACHE_BYTES: u64 = 4 << 20;
 
 pub(super) struct SledView {

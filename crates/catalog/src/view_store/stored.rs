@@ -1,4 +1,5 @@
-//! The records of a state: how one state differs from another, and a state read back from its records.
+//! Converts between states and stored records: computes the diff between two states, and loads a state from its
+//! records.
 
 use std::{collections::BTreeMap, ops::Deref, sync::Arc};
 
@@ -23,19 +24,19 @@ const VERSION: u32 = 1;
 #[derive(Clone, Default)]
 pub(super) struct StoredView {
     pub(super) state: State,
-    /// The last log entry of any kind that the state contains; none in an empty store.
+    /// The last log entry of any kind that the state includes. `None` in an empty store.
     pub(super) position: Option<Position>,
     digest: Digest,
 }
 
-/// A sum over all records that a change updates without reading the rest: equal sums are equal sets of records.
+/// An incrementally updated checksum over all records. Equal checksums imply equal sets of records.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 struct Digest {
     records: u64,
     sum: u128,
 }
 
-/// The record beside the objects, written in each batch: the log and the position that the objects belong to.
+/// The header record, written with each batch. Identifies the log and position that the objects belong to.
 #[derive(Serialize, Deserialize)]
 struct Header {
     v: u32,
@@ -57,7 +58,7 @@ struct Version {
 }
 
 impl StoredView {
-    /// The state in the store, if it is complete and of this data directory. Blocking.
+    /// Loads the stored state, if it is complete and belongs to this data directory. Blocking.
     pub(super) fn load(store: &dyn ViewStore, identity: Identity) -> Result<Self, RebuildReason> {
         let header = Self::load_header(store, identity)?;
         let mut accounts = BTreeMap::new();
@@ -79,7 +80,7 @@ impl StoredView {
             return Err(RebuildReason::Damaged(ViewStoreError::Digest));
         }
         let cluster: Arc<ClusterView> = cluster.ok_or(RebuildReason::Damaged(ViewStoreError::Digest))?;
-        // The checkpoint has the same version, and is refused with a message.
+        // The checkpoint has the same version, and loading it reports the error.
         if !cluster.is_readable() {
             return Err(RebuildReason::Foreign);
         }
@@ -99,10 +100,11 @@ impl StoredView {
         if owner == identity { Ok(header) } else { Err(RebuildReason::Foreign) }
     }
 
-    /// The operations, the header's last, that make a store of `self` a store of `next`; and the result.
+    /// Returns the operations that update the store from `self` to `next`, with the header last, and the resulting
+    /// state.
     pub(super) fn advance(&self, next: &Applied, identity: Identity) -> (Vec<Operation>, Self) {
         let mut difference = Difference { operations: Vec::new(), digest: self.digest };
-        // An empty store has no record of the first cluster view.
+        // An empty store has no record for the initial cluster view.
         let old_cluster = self.position.is_some().then_some(&self.state.view.cluster);
         difference.of_clusters(old_cluster, &next.state.view.cluster);
         difference.of_views(&self.state.view, &next.state.view);
@@ -144,7 +146,7 @@ fn sum_of(key: &[u8], value: &[u8]) -> u128 {
 /// Objects of one kind in a view.
 type Objects<K, V> = BTreeMap<K, Arc<V>>;
 
-/// The operations from one view to a later one.
+/// The operations that turn one view into a later one.
 struct Difference {
     operations: Vec<Operation>,
     digest: Digest,

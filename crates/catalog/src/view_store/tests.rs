@@ -1,4 +1,4 @@
-//! The view's records, over a store that forgets and fails on demand.
+//! Tests of the stored records, using a store that simulates crashes and failures.
 
 use std::sync::Arc;
 
@@ -34,11 +34,11 @@ fn every_stored_state_is_loaded_unchanged() {
         written = store_applied(&store, &written, &applied(&state), IDENTITY).unwrap();
         assert_eq!(load(&store), Ok(state));
     }
-    // Whole steps left out make no difference.
+    // Skipping intermediate states gives the same result.
     let (direct, last) = (MemoryView::default(), history().pop().unwrap());
     store_applied(&direct, &StoredView::default(), &applied(&last), IDENTITY).unwrap();
     assert_eq!(direct.records(), store.records());
-    // And from what was loaded one may go on.
+    // Writing can resume from a loaded state.
     let mut later = last;
     later.time = Timestamp(1 << 40);
     later.applied = Some(Position { term: 9, leader: 9, index: 1000 });
@@ -53,7 +53,7 @@ fn a_change_writes_its_own_records_and_the_header() {
     let mut sizes = Vec::new();
     for state in history() {
         let (operations, next) = written.advance(&applied(&state), IDENTITY);
-        // The first one writes the cluster's record, too.
+        // The first write also includes the cluster record.
         sizes.push(operations.len() - usize::from(written.position.is_none()));
         written = next;
     }
@@ -74,7 +74,7 @@ fn a_crash_keeps_the_last_flushed_state() {
 }
 
 #[test]
-fn every_changed_missing_or_added_record_is_noticed() {
+fn changed_missing_and_extra_records_are_detected() {
     let last = history().pop().unwrap();
     let whole = MemoryView::default();
     store_applied(&whole, &StoredView::default(), &applied(&last), IDENTITY).unwrap();
@@ -130,7 +130,7 @@ fn a_view_of_another_log_is_foreign() {
     assert_eq!(load(&store), Err("Missing".to_owned()));
 }
 
-/// More objects than one batch takes.
+/// Exceeds the batch size.
 fn crowd() -> State {
     let mut accounts = history().pop().unwrap().view.accounts.clone();
     let (id, first) = accounts.pop_first().unwrap();
@@ -147,7 +147,7 @@ fn crowd() -> State {
 }
 
 #[test]
-fn a_rebuild_that_is_cut_short_counts_as_no_view() {
+fn interrupted_rebuild_is_treated_as_a_missing_view() {
     let crowd = crowd();
     for failing in 1..4 {
         let store = MemoryView::default();

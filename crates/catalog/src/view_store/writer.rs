@@ -1,7 +1,7 @@
-//! Writes the state to the view's store, behind the group: one task, one batch at a time.
+//! A background task that writes the state to the view store, one batch at a time.
 //!
-//! The task has no queue. It takes the newest state, writes how that state differs from the stored one, and flushes.
-//! It never writes a position that the log has not flushed.
+//! The task has no queue. It takes the latest state, writes the diff from the stored state, and flushes. It never
+//! writes a position that the log has not flushed.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use tokio_util::sync::CancellationToken;
 use super::{OpenedView, Operation, ViewStore, ViewStoreError, key::HEADER, stored::StoredView};
 use crate::machine::Applied;
 
-/// A larger difference, as after a rebuild, is written in several batches.
+/// Larger diffs, such as after a rebuild, are split into several batches.
 const BATCH_OPERATIONS_MAX: usize = 4096;
-/// Interval of the checks whether the log has flushed the applied entries. A follower can apply an entry that a
-/// majority of others has flushed before its own disk has.
+/// How often to check whether the log has flushed the applied entries. A follower can apply a committed entry before
+/// flushing it locally.
 const FLUSH_POLL: Duration = Duration::from_millis(5);
 const FLUSH_POLLS_MAX: u32 = 1000;
 
@@ -26,14 +26,14 @@ pub(crate) struct ViewWriter {
     pub(crate) identity: Identity,
     pub(crate) log: Log,
     pub(crate) applied: watch::Receiver<Applied>,
-    /// The log index that the store stands at.
+    /// The log index of the stored state.
     pub(crate) stored_index: watch::Sender<u64>,
     pub(crate) stop: CancellationToken,
 }
 
 impl ViewWriter {
-    /// Ends when told to, after writing the last state; or when the store fails. A failed store leaves an older view
-    /// to the next start and takes nothing from this one.
+    /// Runs until shutdown, when it writes the final state, or until the store fails. A store failure does not affect
+    /// the running catalog. It only leaves an older view for the next startup.
     pub(crate) async fn run(mut self) {
         loop {
             let stopping = tokio::select! {
@@ -81,7 +81,7 @@ impl ViewWriter {
     }
 }
 
-/// Makes `store`, which holds `stored`, hold `applied`.
+/// Updates `store` from `stored` to `applied`.
 pub(super) fn store_applied(
     store: &dyn ViewStore,
     stored: &StoredView,
@@ -90,7 +90,8 @@ pub(super) fn store_applied(
 ) -> Result<StoredView, ViewStoreError> {
     let (mut operations, next) = stored.advance(applied, identity);
     if operations.len() > BATCH_OPERATIONS_MAX {
-        // Several batches are not atomic together: without a header a half-written store counts as missing.
+        // Multiple batches are not atomic. Delete the header first, so that a partially written store is treated as
+        // missing.
         store.write(vec![Operation::Delete { key: HEADER.to_vec() }])?;
         store.flush()?;
     }

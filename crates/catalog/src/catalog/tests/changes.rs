@@ -30,7 +30,7 @@ fn subscription(sink: SinkId, types: &[(&str, Option<u32>)]) -> NewSubscription 
 }
 
 #[tokio::test]
-async fn only_the_first_start_makes_an_account() {
+async fn only_the_first_startup_creates_an_account() {
     let node = Node::new().await;
     let key = new_key();
     let account = node.catalog.bootstrap("acme", &key).await.unwrap().expect("the catalog was empty");
@@ -44,7 +44,7 @@ async fn only_the_first_start_makes_an_account() {
 }
 
 #[tokio::test]
-async fn a_change_is_visible_when_it_is_answered() {
+async fn change_is_visible_when_the_call_returns() {
     let node = Node::new().await;
     let catalog = &node.catalog;
     let tenant = node.tenant().await;
@@ -122,7 +122,7 @@ async fn a_tenant_reaches_only_its_own_objects() {
 }
 
 #[tokio::test]
-async fn a_refused_change_is_not_logged() {
+async fn rejected_change_is_not_logged() {
     let node = Node::new().await;
     let tenant = node.tenant().await;
     let before = node.catalog.shared.changes.group.log().bounds().last;
@@ -130,7 +130,10 @@ async fn a_refused_change_is_not_logged() {
     assert!(matches!(refused, Err(ChangeError::NotFound { .. })));
     let document = "x".repeat(256 * 1024 + 1);
     let refused = node.catalog.create_schema(tenant, "Huge", "", &document).await.unwrap_err();
-    assert_eq!(refused.to_string(), "document: is 262145 bytes long, but the limit for a schema is 262144 bytes");
+    assert_eq!(
+        refused.to_string(),
+        "document: is 262145 bytes long, but the limit for a schema is 262144 bytes"
+    );
     assert_eq!(node.catalog.shared.changes.group.log().bounds().last, before);
     node.catalog.create_schema(tenant, "Large", "", &document[1..]).await.unwrap();
     node.stop().await;
@@ -152,7 +155,7 @@ async fn one_of_two_writers_of_the_same_revision_wins() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_limit_holds_for_requests_at_the_same_time() {
+async fn limit_is_enforced_for_concurrent_requests() {
     let node = Node::new().await;
     let tenant = node.tenant().await;
     let limits = OwnLimits { sinks_max: Some(2), ..OwnLimits::default() };
@@ -182,7 +185,7 @@ async fn a_watcher_sees_the_newest_view() {
 }
 
 #[tokio::test]
-async fn a_stopped_catalog_refuses_changes_and_still_answers_reads() {
+async fn stopped_catalog_rejects_changes_but_serves_reads() {
     let node = Node::new().await;
     let tenant = node.tenant().await;
     let view = node.catalog.view();
@@ -194,7 +197,7 @@ async fn a_stopped_catalog_refuses_changes_and_still_answers_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_of_a_newer_program_stops_the_catalog_and_is_never_skipped() {
+async fn command_from_a_newer_binary_stops_the_catalog() {
     let node = Node::new().await;
     let tenant = node.tenant().await;
     let (hash, group) = (node.catalog.state().hash(), &node.catalog.shared.changes.group);

@@ -1,11 +1,11 @@
-//! Starts: whatever became of the view, the state is the same; only how much is replayed differs.
+//! Startup tests. The condition of the stored view affects how much is replayed, but never the resulting state.
 
 use super::*;
 use crate::RebuildReason;
 
 const TYPES: u64 = 40;
 
-/// A node that was told `TYPES` event types after its account: one command each.
+/// Creates a node with an account and `TYPES` event types, one command each.
 async fn furnished() -> (Node, Tenant) {
     let node = Node::new().await;
     let tenant = node.tenant().await;
@@ -14,7 +14,7 @@ async fn furnished() -> (Node, Tenant) {
 }
 
 #[tokio::test]
-async fn with_the_view_a_start_after_a_kill_replays_only_the_tail_and_without_it_everything() {
+async fn stored_view_limits_replay_after_a_crash() {
     let (node, tenant) = furnished().await;
     let early = node.view_after_kill().await;
     node.create_types(tenant, TYPES..TYPES + 7).await;
@@ -36,7 +36,7 @@ async fn with_the_view_a_start_after_a_kill_replays_only_the_tail_and_without_it
 }
 
 #[tokio::test]
-async fn an_orderly_restart_replays_nothing_and_a_lost_view_is_made_again() {
+async fn clean_restart_replays_nothing_and_a_lost_view_is_rebuilt() {
     let (node, _) = furnished().await;
     let hash = node.catalog.state().hash();
     let (files, dir) = node.stop().await;
@@ -75,7 +75,7 @@ async fn deleting_the_view_under_a_running_catalog_changes_nothing() {
 type Damage<'a> = &'a dyn Fn(&Path);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_view_is_set_aside_and_made_again() {
+async fn corrupt_view_is_moved_aside_and_rebuilt() {
     let (node, _) = furnished().await;
     let (files, hash) = (node.files_after_crash(), node.catalog.state().hash());
     let noise: Vec<u8> = (0..200_000_u32).map(|i| i.wrapping_mul(2_654_435_761).to_le_bytes()[3]).collect();
@@ -156,7 +156,7 @@ async fn a_view_that_does_not_fit_the_log_is_rebuilt() {
     assert_eq!(reopened.catalog.state().hash(), hash);
     reopened.stop().await;
 
-    // The same directory with another history, as after a backup was restored and used.
+    // The same directory with a different history, as if a backup had been restored and then modified.
     let later = node.view_after_kill().await;
     let other = Node::open(files, TempDir::new().unwrap(), options()).await;
     other.create_types(tenant, 100..120).await;
@@ -178,7 +178,7 @@ async fn a_view_that_does_not_fit_the_log_is_rebuilt() {
 }
 
 #[tokio::test]
-async fn a_view_older_than_the_checkpoint_costs_nothing_and_one_older_than_the_log_is_made_again() {
+async fn stale_view_is_rebuilt_only_if_it_is_behind_the_log() {
     let options = || CatalogOptions { snapshot_entries: 10, ..options() };
     let (node, tenant) = furnished().await;
     let old = node.view_after_kill().await;
@@ -188,7 +188,7 @@ async fn a_view_older_than_the_checkpoint_costs_nothing_and_one_older_than_the_l
     let hash = node.catalog.state().hash();
     let (files, _) = node.stop().await;
 
-    // The checkpoint of the stop stands above the view, and the log still begins below both.
+    // The shutdown checkpoint is ahead of the view, and the log still starts before both.
     let older = TempDir::new().unwrap();
     copy(old.path(), older.path()).unwrap();
     let node = Node::open(files, older, options()).await;

@@ -1,4 +1,4 @@
-//! Subaccounts, and the end of an account.
+//! Subaccounts and account deletion.
 
 use super::*;
 
@@ -29,7 +29,7 @@ fn accounts_have_one_level_of_subaccounts() {
 }
 
 #[test]
-fn a_deleted_account_leaves_with_its_keys_and_limits() {
+fn deleting_an_account_removes_its_keys_and_limits() {
     let mut replica = Replica::furnished();
     replica.apply(subaccount(1, ACCOUNT)).unwrap();
     let key = |account, role| Change::CreateKey { account, key: KeyRecord { role, ..key_record(3) } };

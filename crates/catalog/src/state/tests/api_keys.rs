@@ -1,4 +1,4 @@
-//! The life of a key, and that an operator is left.
+//! The API key lifecycle, and protection of the last operator key.
 
 use super::*;
 
@@ -27,7 +27,7 @@ impl Replica {
 }
 
 #[test]
-fn a_rotated_key_ends_with_the_overlap_and_never_later_than_before() {
+fn rotated_key_expires_after_the_overlap_and_is_never_extended() {
     let mut replica = Replica::furnished();
     let table = [
         (1, None, Some(5000), Some(5000)),
@@ -47,7 +47,7 @@ fn a_rotated_key_ends_with_the_overlap_and_never_later_than_before() {
 }
 
 #[test]
-fn a_key_is_rotated_once_and_never_after_its_end() {
+fn key_can_be_rotated_once_and_only_while_valid() {
     let mut replica = Replica::furnished();
     for (number, expires) in [(1, None), (2, None), (3, Some(1001))] {
         replica.apply(create(number, Role::Publisher, expires)).unwrap();
@@ -64,7 +64,7 @@ fn a_key_is_rotated_once_and_never_after_its_end() {
 }
 
 #[test]
-fn revoking_twice_is_revoking_once() {
+fn revocation_is_idempotent() {
     let mut replica = Replica::furnished();
     replica.apply(create(1, Role::Admin, None)).unwrap();
     let first = replica.apply(revoke(1)).unwrap();
@@ -76,20 +76,20 @@ fn revoking_twice_is_revoking_once() {
 }
 
 #[test]
-fn an_operator_key_that_does_not_expire_is_always_left() {
+fn last_permanent_operator_key_is_protected() {
     let mut replica = Replica::furnished();
     replica.apply(create(1, Role::Operator, None)).unwrap();
     replica.apply(create(2, Role::Operator, Some(u64::MAX))).unwrap();
     replica.apply(create(3, Role::Admin, None)).unwrap();
     let last = |number| Err(ChangeError::LastOperatorKey { id: id(number) });
     assert_eq!(replica.apply(revoke(1)).map(drop), last(1));
-    // A successor takes its place, even at once.
+    // Rotation is allowed, even without an overlap.
     let successor = KeyRecord { role: Role::Operator, ..key_record(4) };
     let rotation = Change::RotateKey { account: ACCOUNT, id: id(1), successor, overlap_ends: None };
     replica.apply(rotation).unwrap();
     assert_eq!(replica.apply(revoke(4)).map(drop), last(4));
     replica.apply(revoke(2)).unwrap();
-    // One of another account counts, too.
+    // An operator key in another account also counts.
     let other = AccountId::from_bytes([0xE; 16]);
     replica.apply(Change::CreateAccount(account(other, "other"))).unwrap();
     let key = KeyRecord { role: Role::Operator, ..key_record(5) };
@@ -99,20 +99,20 @@ fn an_operator_key_that_does_not_expire_is_always_left() {
 }
 
 #[test]
-fn ended_keys_leave_room_and_the_last_hundred_are_kept() {
+fn invalid_keys_free_capacity_and_the_last_hundred_are_retained() {
     let mut replica = Replica::furnished();
     for number in 0..220 {
         replica.apply(create(number, Role::Reader, None)).unwrap();
         replica.apply(revoke(number)).unwrap();
     }
-    // The last one ended after the clean-up of its creation.
+    // The last key became invalid after the cleanup that its creation triggered.
     assert_eq!(replica.account().keys.len(), 101);
     assert_eq!(replica.account().keys.keys().next(), Some(&id(119)));
     assert_eq!(replica.state.view.keys.len(), 101);
 }
 
 #[test]
-fn a_repeated_request_answers_the_key_or_account_that_the_first_one_made() {
+fn retry_returns_the_original_key_or_account() {
     let mut replica = Replica::furnished();
     let other = AccountId::from_bytes([0xE; 16]);
     let made = replica.request("a", [1; 32], Change::CreateAccount(account(other, "other"))).unwrap();
@@ -122,7 +122,7 @@ fn a_repeated_request_answers_the_key_or_account_that_the_first_one_made() {
         Change::CreateAccount(account(AccountId::from_bytes([9; 16]), "other")),
     );
     assert_eq!(again.unwrap().account().unwrap(), made.account().unwrap());
-    // An operator's request, for another account than its own.
+    // An operator's request for another account.
     let key = |number| Change::CreateKey { account: other, key: key_record(number) };
     let first = replica.request("b", [2; 32], key(1)).unwrap().api_key().unwrap();
     let again = replica.request("b", [2; 32], key(2)).unwrap().api_key().unwrap();
@@ -130,7 +130,7 @@ fn a_repeated_request_answers_the_key_or_account_that_the_first_one_made() {
     assert_eq!(State::decode(&replica.state.encode()).unwrap(), replica.state);
 }
 
-/// The webhook's keys of Twilio's signature: the one of now, and the next one with its time.
+/// Returns the webhook's Twilio signing keys: the current key, and the next key with its start time.
 fn tokens(replica: &Replica) -> (Option<String>, Option<(String, u64)>) {
     let keys = replica.account().sinks[&SINK].config.account_keys.clone().unwrap();
     let text = |secret: Secret| secret.expose().to_owned();

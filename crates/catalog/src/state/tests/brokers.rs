@@ -1,4 +1,4 @@
-//! Ids of brokers and replicas: stable for their owners, and never used twice.
+//! Node and replica IDs are stable and never reused.
 
 use fanfare_model::{BrokerId, PartitionId, ReplicaId};
 
@@ -33,7 +33,7 @@ impl Replica {
 }
 
 #[test]
-fn a_founder_has_its_number_and_a_joiner_the_index_of_its_command() {
+fn node_id_is_the_initial_member_number_or_the_log_index() {
     let mut replica = Replica::new();
     assert_eq!(replica.broker(1, Some(1)), BrokerId(1));
     assert_eq!(replica.broker(2, Some(2)), BrokerId(2));
@@ -88,7 +88,7 @@ fn replicas_are_placed_on_known_brokers_only() {
 }
 
 #[test]
-fn a_replaced_broker_leaves_its_partitions_to_one_directory_that_comes_in_its_place() {
+fn replacement_node_inherits_partitions_and_binds_to_one_directory() {
     let mut replica = Replica::new();
     let (lost, other) = (replica.broker(1, Some(1)), replica.broker(2, Some(2)));
     replica.apply(assign(lost, &[0, 1])).unwrap();
@@ -114,7 +114,7 @@ fn a_replaced_broker_leaves_its_partitions_to_one_directory_that_comes_in_its_pl
 }
 
 #[test]
-fn the_last_broker_that_may_lead_is_not_drained() {
+fn last_undrained_node_cannot_be_drained() {
     let mut replica = Replica::new();
     let (first, second) = (replica.broker(1, Some(1)), replica.broker(2, Some(2)));
     let drain = |broker| Change::Cluster(ClusterChange::Drain { broker });
@@ -125,7 +125,7 @@ fn the_last_broker_that_may_lead_is_not_drained() {
     assert!(matches!(replica.apply(drain(BrokerId(9))), Err(ChangeError::NotFound { .. })));
     assert_eq!(State::decode(&replica.state.encode()).as_ref(), Ok(&replica.state), "it outlives a restart");
 
-    // One that is only expected cannot lead yet.
+    // A replacement that has not joined cannot lead yet.
     replica.next = 20;
     replica.apply(Change::ReplaceBroker { broker: first, address: "new:1".to_owned() }).unwrap();
     assert!(replica.cluster().drained.is_empty(), "the new one may lead");
@@ -137,7 +137,7 @@ fn the_last_broker_that_may_lead_is_not_drained() {
 }
 
 #[test]
-fn one_replica_of_a_partition_is_preferred_and_so_is_what_takes_its_place() {
+fn preferred_leader_is_unique_and_survives_replacement() {
     let mut replica = Replica::new();
     let (first, second) = (replica.broker(1, Some(1)), replica.broker(2, Some(2)));
     replica.apply(assign(first, &[0, 1])).unwrap();

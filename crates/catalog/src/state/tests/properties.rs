@@ -1,11 +1,11 @@
-//! Any commands in any order: replicas agree to the byte, and a restored one goes on as if nothing had happened.
+//! Property tests: for any command sequence, replicas stay byte-identical, even after restoring from a checkpoint.
 
 use fanfare_model::ReplicaId;
 use proptest::{collection::vec, option, prelude::*, sample::select};
 
 use super::*;
 
-/// Small pools, so that commands meet each other's objects.
+/// Draws from small pools so that commands often affect the same objects.
 fn picked_type(name: String, pick: u8) -> NewEventType {
     let schema = (pick != 1).then(|| ["a", "b", "c", "d"][usize::from(pick)].to_owned());
     let status = [
@@ -121,7 +121,7 @@ fn change() -> impl Strategy<Value = Change> {
     )
 }
 
-/// Everything that is named exists, whatever happened.
+/// Checks referential integrity.
 fn assert_whole(view: &View) {
     for account in view.accounts.values() {
         for event_type in account.event_types.values() {
@@ -153,12 +153,12 @@ fn assert_whole(view: &View) {
 
 proptest! {
     #[test]
-    fn replicas_agree_and_a_restored_one_goes_on(changes in vec(change(), 0..120), cut in 0..120_usize) {
+    fn replicas_stay_identical_across_restores(changes in vec(change(), 0..120), cut in 0..120_usize) {
         let mut one = Replica::furnished();
         let mut other = Replica::furnished();
         for (index, change) in changes.into_iter().enumerate() {
             if index == cut {
-                // Restoring shares nothing with what it was made of.
+                // The restored state shares no memory with the original.
                 other.state = State::decode(&other.state.encode()).unwrap();
                 prop_assert_eq!(&other.state, &one.state);
             }

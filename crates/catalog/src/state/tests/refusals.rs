@@ -1,8 +1,8 @@
-//! Each way to be refused, and that being refused changes nothing.
+//! Tests that each kind of invalid command is rejected without changing the state.
 
 use super::*;
 
-/// What a refusal says, without its prose: kind of error, and the name or field that it points at.
+/// Summarizes an error as its kind and the name or field that it refers to.
 fn refusal(error: &ChangeError) -> String {
     match error {
         ChangeError::NotFound { kind, name } => format!("not found: {kind} {name}"),
@@ -191,7 +191,7 @@ fn subscriptions() {
 }
 
 #[test]
-fn types_that_take_no_new_subscriptions() {
+fn restricted_and_discontinued_types_reject_new_subscriptions() {
     for taken in [EventTypeStatus::Restricted, EventTypeStatus::Discontinued] {
         let mut replica = Replica::furnished();
         replica.apply(status("order.sent", None, taken)).unwrap();
@@ -204,13 +204,13 @@ fn types_that_take_no_new_subscriptions() {
 }
 
 #[test]
-fn a_refusal_says_what_to_do() {
+fn error_message_includes_a_remedy() {
     let mut replica = Replica::furnished();
     let error = replica.apply(subscribe(0xD, spec(&[("order.paid", Some(9))]))).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "subscription.selectors[0].schema_version: schema Order has no version 9: choose 1 to 2, or leave it out for \
-         the latest"
+        "subscription.selectors[0].schema_version: schema Order has no version 9: choose 1 to 2, or omit the version to \
+         use the latest"
     );
 }
 
@@ -241,7 +241,7 @@ fn limits_hold_for_every_kind_of_object() {
     for _ in 2..100 {
         replica.apply(version()).unwrap();
     }
-    assert_eq!(refusal(&replica.apply(version()).unwrap_err()), "limit: 100 versions per schema");
+    assert_eq!(refusal(&replica.apply(version()).unwrap_err()), "limit: 100 versions of a schema");
     for number in 0..100 {
         replica.apply(Change::CreateKey { account: ACCOUNT, key: key_record(number) }).unwrap();
     }
@@ -277,9 +277,9 @@ fn an_account_may_have_limits_of_its_own() {
 }
 
 #[test]
-fn the_documents_of_an_account_s_schemas_have_a_limit_in_bytes() {
+fn total_schema_size_is_limited_per_account() {
     let mut replica = Replica::furnished();
-    // Two versions of Order are there: of 17 bytes and of 2.
+    // Order already has two versions, of 17 and 2 bytes.
     let limits = AccountLimits { schema_documents_bytes_max: 21, ..AccountLimits::default() };
     replica.apply(Change::SetLimits(limits)).unwrap();
     let version = |document: &str| {

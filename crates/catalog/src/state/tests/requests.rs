@@ -25,7 +25,7 @@ fn other_sink(id: u8) -> Change {
 }
 
 #[test]
-fn a_repeat_changes_nothing_and_answers_the_first_object_as_it_is_now() {
+fn retry_changes_nothing_and_returns_the_current_object() {
     let mut replica = Replica::furnished();
     let made = replica.request("a", [1; 32], other_sink(1)).unwrap().sink().unwrap();
     let revision = replica.state.view.revision;
@@ -47,7 +47,7 @@ fn a_repeat_changes_nothing_and_answers_the_first_object_as_it_is_now() {
 }
 
 #[test]
-fn a_repeated_version_answers_its_own_number() {
+fn retried_schema_version_returns_its_original_number() {
     let mut replica = Replica::furnished();
     let add = || Change::CreateSchemaVersion { account: ACCOUNT, id: "Order".into(), document: "{}".into() };
     let first = replica.request("a", [1; 32], add()).unwrap().schema_version().unwrap();
@@ -57,7 +57,7 @@ fn a_repeated_version_answers_its_own_number() {
 }
 
 #[test]
-fn an_id_that_stands_for_another_request_is_refused_and_a_refused_request_leaves_none() {
+fn reused_id_is_rejected_and_rejected_requests_are_not_recorded() {
     let mut replica = Replica::furnished();
     replica.request("a", [1; 32], other_sink(1)).unwrap();
     let refused = replica.request("a", [2; 32], other_sink(2)).unwrap_err();
@@ -72,7 +72,7 @@ fn an_id_that_stands_for_another_request_is_refused_and_a_refused_request_leaves
 }
 
 #[test]
-fn an_id_is_kept_for_a_day_and_an_account_keeps_a_bounded_number() {
+fn request_ids_expire_after_a_day_and_are_bounded_per_account() {
     let mut replica = Replica::furnished();
     let start = Timestamp(1_000_000);
     replica.request_at(start, "a", [1; 32], other_sink(1)).unwrap();
@@ -93,7 +93,7 @@ fn an_id_is_kept_for_a_day_and_an_account_keeps_a_bounded_number() {
 }
 
 #[test]
-fn what_is_deleted_or_paused_is_what_was_read() {
+fn delete_and_pause_check_the_expected_revision() {
     let mut replica = Replica::furnished();
     let conditions =
         |revision| Conditions { account: ACCOUNT, expected_revision: Some(revision), request: None };
