@@ -74,7 +74,7 @@ fn check(draft: &Draft<'_>, new: &NewAccount) -> Result<(), ChangeError> {
         let siblings = draft.view.accounts.values().filter(|view| is_sibling(view));
         check_limit(KIND, siblings.count(), draft.view.limits_of(parent).subaccounts_max)?;
     }
-    // Otherwise a parent and its subaccounts could receive each other's events.
+    // Two top-level accounts in the same ID family would receive each other's events.
     let taken = |view: &Arc<AccountView>| {
         is_sibling(view) && view.account.name == new.name
             || new.parent.is_none() && view.account.id.family() == new.id.family()
