@@ -4,7 +4,7 @@
 //! machine when it applies that command, so callers can read their own writes.
 //!
 //! ```text
-//! answer  version u8 | 0 applied, index u64 | 1 not made | 2 unknown
+//! response  version u8 | 0 applied, index u64 | 1 not applied | 2 unknown
 //! ```
 
 use std::{sync::Arc, time::Duration};
@@ -83,7 +83,7 @@ impl ChangeProposer {
             match changed.await.unwrap_or(Err(ChangeError::Unknown)) {
                 // The leader has just changed and the command was not appended, so a retry is safe.
                 Err(ChangeError::Unavailable) if time::Instant::now() < until => time::sleep(RETRY).await,
-                answer => return answer,
+                result => return result,
             }
         }
     }
@@ -106,7 +106,7 @@ impl ChangeProposer {
         let request = Payload::new(vec![command]);
         let sent = self.group.forward(leader, request).await.map_err(|_| ChangeError::Unavailable)?;
         let index = match sent.received().await {
-            Ok(answer) => decode_answer(&answer).unwrap_or(Err(ChangeError::Unknown))?,
+            Ok(response) => decode_response(&response).unwrap_or(Err(ChangeError::Unknown))?,
             Err(PeerError::Refused { .. }) => return Err(ChangeError::Unavailable),
             Err(_) => return Err(ChangeError::Unknown),
         };
@@ -128,7 +128,7 @@ impl ChangeProposer {
             let (group, keys) = (self.group.clone(), self.keys.clone());
             tasks.spawn(async move {
                 let made = carry_out(&group, &keys, request.body()).await;
-                request.answer(encode_answer(&made)).await;
+                request.answer(encode_response(&made)).await;
             });
         }
     }
@@ -141,12 +141,12 @@ async fn carry_out(
 ) -> Result<u64, ChangeError> {
     let Role::Leader { term } = *group.role().borrow() else { return Err(ChangeError::Unavailable) };
     // Logging a command that this binary cannot decode would stop the group on every node.
-    let refused = |error: &(dyn std::error::Error + 'static)| {
+    let reject = |error: &(dyn std::error::Error + 'static)| {
         tracing::error!(error, "rejected an unreadable catalog change from another node");
         ChangeError::Unavailable
     };
-    let decrypted = keys.decrypt(&encoded).map_err(|error| refused(&error))?;
-    let command = Command::decode(&decrypted).map_err(|error| refused(&error))?;
+    let decrypted = keys.decrypt(&encoded).map_err(|error| reject(&error))?;
+    let command = Command::decode(&decrypted).map_err(|error| reject(&error))?;
     Ok(propose_in(group, term, &command, encoded).await?.position.index)
 }
 
@@ -166,7 +166,7 @@ async fn propose_in(
     })
 }
 
-fn encode_answer(made: &Result<u64, ChangeError>) -> Vec<u8> {
+fn encode_response(made: &Result<u64, ChangeError>) -> Vec<u8> {
     let mut out = Writer::new();
     match made {
         Ok(index) => out.u8(VERSION).u8(0).u64(*index),
@@ -176,8 +176,8 @@ fn encode_answer(made: &Result<u64, ChangeError>) -> Vec<u8> {
     out.finish()
 }
 
-fn decode_answer(body: &[u8]) -> Result<Result<u64, ChangeError>, Malformed> {
-    const FORMAT: &str = "answer to a change";
+fn decode_response(body: &[u8]) -> Result<Result<u64, ChangeError>, Malformed> {
+    const FORMAT: &str = "change response";
     let mut fields = Reader::new(body, FORMAT);
     match (fields.u8()?, fields.u8()?) {
         (VERSION, 0) => Ok(Ok(fields.u64()?)),

@@ -183,7 +183,7 @@ mod tests {
         assert_eq!(learning.encrypt(text.to_vec()), text);
         assert_eq!(learning.decrypt(&using.encrypt(text.to_vec())).as_deref(), Ok(&text[..]));
         assert!(without.is_current(text) && learning.is_current(text) && !using.is_current(text));
-        assert_eq!(using.decrypt(text).as_deref(), Ok(&text[..]), "what is in clear stays readable");
+        assert_eq!(using.decrypt(text).as_deref(), Ok(&text[..]), "plaintext stays readable");
     }
 
     #[test]

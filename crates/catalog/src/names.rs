@@ -87,10 +87,13 @@ fn check(field: &str, name: &str, bytes_max: usize, punctuation: &str) -> Result
     if name.is_empty() || name.len() > bytes_max {
         return Err(ChangeError::invalid(field, format!("must have 1 to {bytes_max} characters")));
     }
-    match name.chars().find(|&letter| !letter.is_ascii_alphanumeric() && !punctuation.contains(letter)) {
-        Some(letter) => {
+    match name
+        .chars()
+        .find(|&character| !character.is_ascii_alphanumeric() && !punctuation.contains(character))
+    {
+        Some(character) => {
             let problem =
-                format!("must not contain {letter:?}: use letters, digits and any of {punctuation}");
+                format!("must not contain {character:?}: use letters, digits and any of {punctuation}");
             Err(ChangeError::invalid(field, problem))
         }
         None => Ok(()),

@@ -53,7 +53,7 @@ impl Control {
         let mut new = NewKey::generate(&**self.environment.random(), role);
         (new.description, new.expires, new.signs_webhooks) = (description, expires, signs_webhooks);
         let key = self.catalog.by(tenant).create_key(account, &new).await?;
-        Ok(answer(key, new))
+        Ok(created_key(key, new))
     }
 
     /// # Errors
@@ -108,7 +108,7 @@ impl Control {
         successor.signs_webhooks = stored.signing_secret.is_some();
         let overlap_ends = (overlap_ms > 0).then(|| Timestamp(self.now().0.saturating_add(overlap_ms)));
         let key = catalog.by(tenant).rotate_key(stored.account, stored.id, &successor, overlap_ends).await?;
-        Ok(answer(key, successor))
+        Ok(created_key(key, successor))
     }
 
     /// Revokes a key immediately. Idempotent.
@@ -140,7 +140,7 @@ fn check_role(tenant: Tenant, role: Role) -> Result<(), ControlError> {
     Err(ControlError::RoleExceeded { own: tenant.role(), wanted: role })
 }
 
-fn answer(key: Arc<ApiKey>, new: NewKey) -> CreatedApiKey {
+fn created_key(key: Arc<ApiKey>, new: NewKey) -> CreatedApiKey {
     let secret = (key.id == new.id).then_some(new.text);
     CreatedApiKey { key, secret }
 }

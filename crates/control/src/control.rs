@@ -129,7 +129,7 @@ impl<'a> UpdateRounds<'a> {
     }
 
     /// Returns whether to retry after `error`. The next round checks the etag again.
-    pub(crate) fn goes_on_after(&mut self, error: &ChangeError) -> bool {
+    pub(crate) fn should_retry(&mut self, error: &ChangeError) -> bool {
         if !matches!(error, ChangeError::Stale { .. }) || self.left == 0 {
             return false;
         }
@@ -195,10 +195,9 @@ mod tests {
     fn conflicting_update_is_retried_a_bounded_number_of_times() {
         let mut rounds = UpdateRounds::new("");
         assert_eq!(rounds.expected(&subscription(7)).unwrap(), 7);
-        let repeats =
-            std::iter::repeat_with(|| rounds.goes_on_after(&stale())).take_while(|goes_on| *goes_on);
+        let repeats = std::iter::repeat_with(|| rounds.should_retry(&stale())).take_while(|retries| *retries);
         assert_eq!(repeats.count(), 15);
-        assert!(!UpdateRounds::new("").goes_on_after(&ChangeError::Unknown));
+        assert!(!UpdateRounds::new("").should_retry(&ChangeError::Unknown));
     }
 
     #[test]
@@ -206,9 +205,9 @@ mod tests {
         let etag = subscription(5).etag();
         let rounds = UpdateRounds::new(&etag);
         assert_eq!(rounds.expected(&subscription(5)).unwrap(), 5);
-        let refused = rounds.expected(&subscription(7)).unwrap_err();
+        let rejection = rounds.expected(&subscription(7)).unwrap_err();
         assert!(
-            matches!(&refused, ControlError::EtagMismatch { current, .. } if *current == subscription(7).etag())
+            matches!(&rejection, ControlError::EtagMismatch { current, .. } if *current == subscription(7).etag())
         );
     }
 }

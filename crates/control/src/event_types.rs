@@ -83,8 +83,8 @@ impl Control {
             }
             let status = settings.status.ok_or_else(|| FieldViolation::required("event_type.status"))?;
             match self.catalog.update_event_type(tenant, new_event_type(settings, status)?, expected).await {
-                Err(error) if rounds.goes_on_after(&error) => {}
-                answer => return Ok(answer?),
+                Err(error) if rounds.should_retry(&error) => {}
+                result => return Ok(result?),
             }
         }
     }

@@ -59,12 +59,12 @@ impl Control {
         .await?;
         let started = self.delivery.start_redrive(tenant.account(), new).await;
         let is_reused = started.is_err() && self.redrive(tenant, &id.to_string()).await.is_ok();
-        let refused = if is_reused {
+        let rejection = if is_reused {
             ChangeError::RequestReused { id: request.request_id }.into()
         } else {
             ControlError::RedriveRefused { subscription }
         };
-        started.map_err(|error| of_redrive(error, refused))
+        started.map_err(|error| of_redrive(error, rejection))
     }
 
     /// # Errors
@@ -145,11 +145,11 @@ impl Control {
     }
 }
 
-/// Converts a redrive error. Returns `refused` if the state machine rejected the command.
-fn of_redrive(error: RedriveError, refused: ControlError) -> ControlError {
+/// Converts a redrive error. Returns `rejection` if the state machine rejected the command.
+fn of_redrive(error: RedriveError, rejection: ControlError) -> ControlError {
     match error {
         RedriveError::Route(elsewhere) => elsewhere.into(),
-        RedriveError::Command(CommandError::Refused(Refusal::Redrive)) => refused,
+        RedriveError::Command(CommandError::Refused(Refusal::Redrive)) => rejection,
         RedriveError::Command(CommandError::Unknown) => ChangeError::Unknown.into(),
         RedriveError::Command(_) => ChangeError::Unavailable.into(),
     }

@@ -59,7 +59,7 @@ impl Control {
             // Fail if another version was added concurrently, because this document was not checked against it.
             let catalog = self.catalog.expecting(tenant, rounds.expected(&*stored)?);
             match catalog.create_schema_version(tenant, id, document).await {
-                Err(error) if rounds.goes_on_after(&error) => {}
+                Err(error) if rounds.should_retry(&error) => {}
                 created => {
                     let created = created?;
                     return VersionedSchema::of(created.schema, created.number);
@@ -136,8 +136,8 @@ impl Control {
             let stored = self.writable_schema(tenant, id)?;
             let expected = Some(rounds.expected(&*stored)?);
             match self.catalog.update_schema(tenant, id, change(&stored)?, expected).await {
-                Err(error) if rounds.goes_on_after(&error) => {}
-                answer => return Ok(answer?),
+                Err(error) if rounds.should_retry(&error) => {}
+                result => return Ok(result?),
             }
         }
     }

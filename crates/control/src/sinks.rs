@@ -93,8 +93,8 @@ impl Control {
             let sink = self.new_sink(change(&stored, current)?, Some(&stored))?;
             let change = SinkChange { sink, expected_revision };
             match self.catalog.update_sink(tenant, id, change).await {
-                Err(error) if rounds.goes_on_after(&error) => {}
-                answer => return Ok(answer?),
+                Err(error) if rounds.should_retry(&error) => {}
+                result => return Ok(result?),
             }
         }
     }
@@ -142,8 +142,8 @@ impl Control {
                 expected_revision,
             };
             match self.catalog.update_sink(tenant, stored.id, change).await {
-                Err(error) if rounds.goes_on_after(&error) => {}
-                answer => return Ok(answer?),
+                Err(error) if rounds.should_retry(&error) => {}
+                result => return Ok(result?),
             }
         }
     }

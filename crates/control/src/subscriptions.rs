@@ -188,8 +188,8 @@ impl Control {
             let new = new_subscription(&account, sink, settings);
             check_wildcards(&account, &new, Some(&stored))?;
             match self.catalog.update_subscription(tenant, id, new, expected).await {
-                Err(error) if rounds.goes_on_after(&error) => {}
-                answer => return Ok(self.in_effect(answer?).await),
+                Err(error) if rounds.should_retry(&error) => {}
+                result => return Ok(self.in_effect(result?).await),
             }
         }
     }

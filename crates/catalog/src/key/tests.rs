@@ -78,7 +78,7 @@ fn only_the_exact_key_authenticates() {
         wrong.push(format!("fanfare_sk_{id}_{}", String::from_utf8(flipped).unwrap()));
     }
     for text in wrong {
-        assert_eq!(authenticate(&view, &text, NOW), None, "{text} was taken");
+        assert_eq!(authenticate(&view, &text, NOW), None, "{text} was accepted");
     }
 }
 

@@ -227,7 +227,7 @@ fn check_sink_kind(
 
 fn check_type(view: &AccountView, index: usize, one: &SubscribedType, held: bool) -> Result<(), ChangeError> {
     let name = &one.event_type;
-    let refuse =
+    let reject =
         |problem| Err(ChangeError::invalid(format!("subscription.selectors[{index}].type"), problem));
     if let Some(prefix) = one.prefix() {
         if one.schema_version.is_some() {
@@ -241,16 +241,16 @@ fn check_type(view: &AccountView, index: usize, one: &SubscribedType, held: bool
         };
     }
     let Some(event_type) = view.event_type(name) else {
-        return refuse(format!("event type {name:?} does not exist: check the spelling, or create it"));
+        return reject(format!("event type {name:?} does not exist: check the spelling, or create it"));
     };
     match event_type.status {
         EventTypeStatus::Available | EventTypeStatus::Deprecated => {}
         EventTypeStatus::Restricted | EventTypeStatus::Discontinued if held => {}
         EventTypeStatus::Restricted => {
-            return refuse(format!("event type {name} is restricted and does not accept new subscriptions"));
+            return reject(format!("event type {name} is restricted and does not accept new subscriptions"));
         }
         EventTypeStatus::Discontinued => {
-            return refuse(format!(
+            return reject(format!(
                 "event type {name} is discontinued and does not accept new subscriptions"
             ));
         }

@@ -80,7 +80,7 @@ impl ViewStore for MemoryView {
         let mut disk = self.disk.lock();
         #[cfg(test)]
         match &mut disk.writes_until_failure {
-            Some(0) => return Err(ViewStoreError::Engine(Arc::from(Box::from("told to fail")))),
+            Some(0) => return Err(ViewStoreError::Engine(Arc::from(Box::from("injected failure")))),
             Some(left) => *left -= 1,
             None => {}
         }

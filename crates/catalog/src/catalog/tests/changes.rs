@@ -34,7 +34,8 @@ async fn only_the_first_startup_creates_an_account() {
     let node = Node::new().await;
     let key = new_key();
     let account = node.catalog.bootstrap("acme", &key).await.unwrap().expect("the catalog was empty");
-    let tenant = node.catalog.authenticate(key.text.expose()).expect("the key is live at the answer");
+    let tenant =
+        node.catalog.authenticate(key.text.expose()).expect("the key is valid when the call returns");
     assert_eq!((tenant.account(), tenant.key()), (account.id, key.id));
     let revision = node.catalog.view().revision;
     assert!(node.catalog.bootstrap("acme", &key).await.unwrap().is_none());

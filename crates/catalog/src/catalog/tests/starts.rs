@@ -53,7 +53,7 @@ async fn clean_restart_replays_nothing_and_a_lost_view_is_rebuilt() {
     let (files, dir) = node.stop().await;
 
     let node = Node::open(files, dir, options()).await;
-    assert!(matches!(node.catalog.start_report().view, ViewStart::Used { .. }), "it was made again");
+    assert!(matches!(node.catalog.start_report().view, ViewStart::Used { .. }), "the view was rebuilt");
     assert_eq!(node.catalog.state().hash(), hash);
     node.stop().await;
 }

@@ -37,13 +37,13 @@ fn rotated_key_expires_after_the_overlap_and_is_never_extended() {
     for (number, expires, overlap_ends, expected) in table {
         replica.apply(create(number, Role::Publisher, expires)).unwrap();
         let made = replica.apply(rotate(number, number + 1, overlap_ends)).unwrap().api_key().unwrap();
-        assert_eq!(made.id, id(number + 1), "the answer is the successor");
+        assert_eq!(made.id, id(number + 1), "rotation returns the successor");
         let old = replica.key(number);
         assert_eq!((old.expires, old.revoked), (expected.map(Timestamp), None));
         assert_eq!(old.successor, Some(id(number + 1)));
     }
     replica.apply(rotate(2, 7, None)).unwrap();
-    assert!(replica.key(2).revoked.is_some(), "without an overlap the old key ends at once");
+    assert!(replica.key(2).revoked.is_some(), "without an overlap the old key is revoked immediately");
 }
 
 #[test]
@@ -54,8 +54,11 @@ fn key_can_be_rotated_once_and_only_while_valid() {
     }
     replica.apply(rotate(1, 4, Some(5000))).unwrap();
     replica.apply(revoke(2)).unwrap();
-    for (number, expected) in [(1, format!("successor {}", id(4))), (2, "ended".into()), (3, "ended".into())]
-    {
+    for (number, expected) in [
+        (1, format!("successor {}", id(4))),
+        (2, "expired or been revoked".into()),
+        (3, "expired or been revoked".into()),
+    ] {
         let before = replica.state.view.clone();
         let refused = replica.apply(rotate(number, 9, Some(5000))).unwrap_err().to_string();
         assert!(refused.contains(&expected), "{refused}");
@@ -172,6 +175,6 @@ fn webhooks_that_sign_as_their_account_follow_its_signing_key() {
     replica.apply(revoke(4)).unwrap();
     assert_eq!(tokens(&replica), (None, None));
     replica.apply(create(5)).unwrap();
-    assert_eq!(tokens(&replica), (one(5), None), "there is room for another one");
+    assert_eq!(tokens(&replica), (one(5), None), "there is capacity for another one");
     assert_eq!(State::decode(&replica.state.encode()).unwrap(), replica.state);
 }

@@ -23,7 +23,7 @@ impl Replica {
     fn broker(&mut self, incarnation: u8, founder: Option<u64>) -> BrokerId {
         match self.apply(register(incarnation, founder)).unwrap().object {
             Object::Broker(Broker { id, .. }) => id,
-            object => panic!("{object:?} is no broker"),
+            object => panic!("{object:?} is not a node"),
         }
     }
 
@@ -38,7 +38,7 @@ fn node_id_is_the_initial_member_number_or_the_log_index() {
     assert_eq!(replica.broker(1, Some(1)), BrokerId(1));
     assert_eq!(replica.broker(2, Some(2)), BrokerId(2));
     let early = replica.apply(register(9, None));
-    assert_eq!(early.unwrap_err(), ChangeError::Unavailable, "an index that could be a founder's id");
+    assert_eq!(early.unwrap_err(), ChangeError::Unavailable, "an index that is reserved for initial members");
     replica.next = 17;
     assert_eq!(replica.broker(9, None), BrokerId(17));
     let (again, revision) = (replica.broker(9, None), replica.state.view.revision);

@@ -26,9 +26,9 @@ fn check(cases: Vec<(Change, &str)>) {
         let asked = format!("{change:?}");
         let dry_run = replica.state.dry_run(&Command::new(Timestamp(1), change.clone())).unwrap_err();
         let error = replica.apply(change).expect_err(&asked);
-        assert_eq!(refusal(&error), expected, "{asked} answered {error}");
+        assert_eq!(refusal(&error), expected, "{asked} returned {error}");
         assert_eq!(dry_run, error, "{asked}");
-        assert_eq!(replica.state.view, before.view, "{asked} was refused and still changed something");
+        assert_eq!(replica.state.view, before.view, "{asked} was rejected but changed the state");
         assert_eq!(replica.state.applied_index(), before.applied_index() + 1);
     }
 }
