@@ -43,7 +43,7 @@ pub enum ControlError {
     #[error("redrive {id} does not exist or has expired")]
     RedriveUnknown { id: RedriveId },
     #[error(
-        "a redrive or purge is already running for subscription {subscription}, or the account has too many running: wait for one to finish, or cancel it"
+        "a redrive or purge is already running for subscription {subscription}, or the account has too many running"
     )]
     RedriveRefused { subscription: SubscriptionId },
     /// The request needs a partition on another node.
