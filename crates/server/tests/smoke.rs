@@ -12,11 +12,12 @@ use fanfare_tests::{
 };
 
 const EVENT_TYPE: &str = "test.smoke";
-const SETTINGS: [(&str, &str); 5] = [
+const SETTINGS: [(&str, &str); 6] = [
     ("FANFARE_DELIVERY__ALLOW_HTTP", "true"),
     ("FANFARE_DELIVERY__ALLOW_CIDRS", "[\"127.0.0.0/8\"]"),
     ("FANFARE_PUBLISH__PARTITIONS", "2"),
-    ("FANFARE_STORAGE__SEGMENT_BYTES", "4MiB"),
+    ("FANFARE_STORAGE__SEGMENT_BYTES", "16MiB"),
+    ("FANFARE_STORAGE__RETENTION_BYTES", "256MiB"),
     ("FANFARE_STORAGE__POOL_SEGMENTS_MAX", "1"),
 ];
 const PRODUCERS: usize = 4;

@@ -276,7 +276,7 @@ fn take_oldest(waiting: &mut Waiting) -> Vec<Request> {
 
 /// Takes the requests of each log that has a pending vote, in order, up to and including that log's last vote.
 ///
-/// A vote never overtakes an earlier append to the same log, because openraft tracks a group's I/O as one sequence and
+/// A vote never overtakes an earlier append to the same log, because Raft tracks a group's I/O as one sequence and
 /// treats an out-of-order callback as a bug.
 fn take_voting(waiting: &mut Waiting) -> Vec<Request> {
     let voting = std::mem::take(&mut waiting.voting);

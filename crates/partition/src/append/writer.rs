@@ -87,7 +87,7 @@ pub(crate) struct Writer {
 
 type EntryOutcome = Pin<Box<dyn Future<Output = Result<Applied<Reply>, ProposeError>> + Send>>;
 
-/// A proposed entry, or a placeholder without events for appends that only wait for earlier entries.
+/// A proposed entry, or an empty stand-in for appends that only wait for earlier entries.
 struct InflightEntry {
     outcome: EntryOutcome,
     has_events: bool,
