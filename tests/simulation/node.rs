@@ -24,11 +24,11 @@ use crate::{
 };
 
 pub(crate) const PARTITIONS: u16 = 2;
-/// Of a cluster.
+/// Applies to clusters only.
 pub(crate) const NODES: u64 = 3;
 const CLUSTER: [u8; 16] = [7; 16];
 pub(crate) const WINDOW_EVENTS: usize = 16;
-/// Too little for the windows of all subscriptions.
+/// Deliberately too small to hold the windows of all subscriptions.
 const DELIVERY_MEMORY_BYTES: usize = 32 << 10;
 const DATA_DIR: &str = "/data/fanfare";
 const SEGMENT_BYTES: u64 = 32 << 10;
@@ -36,7 +36,7 @@ const SEGMENT_BYTES: u64 = 32 << 10;
 /// most disk faults still hit them.
 const ATTEMPT_BUDGET: AttemptBudget = AttemptBudget { bytes: 1 << 20, period_ms: 1_000_000 };
 
-/// The simulated parts below one life of a node.
+/// The simulated environment for one run of a node.
 pub(crate) struct SimulatedParts {
     pub(crate) world: Arc<World>,
     pub(crate) machine: Arc<Machine>,
@@ -44,14 +44,14 @@ pub(crate) struct SimulatedParts {
     pub(crate) disk: SimulatedDisk,
     pub(crate) network: SimulatedNetwork,
     pub(crate) environment: Environment,
-    /// None of a node alone.
+    /// `None` in a single-node deployment.
     pub(crate) peers: Option<Peers>,
 }
 
-/// The place of a node among the three of its cluster.
+/// A node's membership in a three-node cluster.
 pub(crate) struct Peers {
     pub(crate) network: MemoryNetwork,
-    /// From 1.
+    /// Starts at 1.
     pub(crate) number: u64,
 }
 
@@ -111,7 +111,7 @@ impl SimulatedParts {
 }
 
 impl Peers {
-    /// The host of the node, which its peers reach from now on.
+    /// Creates the node's Raft host and makes it reachable by its peers.
     fn host(&self, store: &Store, environment: &Environment) -> Host {
         let transport = self.network.transport(self.number);
         let host = Host::new(HostOptions::default(), store.clone(), transport, environment.clone());

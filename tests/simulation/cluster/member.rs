@@ -1,4 +1,4 @@
-//! One place in a cluster: its machine, and the lives of the node on it.
+//! One member of a simulated cluster: its machine, and the node that runs on it across restarts.
 
 use std::{
     sync::{
@@ -21,21 +21,21 @@ use crate::{
     world::{End, Machine, Power},
 };
 
-/// Simulated time that an end may take.
+/// The maximum simulated time for a node to stop.
 const ENDED_WITHIN: Duration = Duration::from_secs(60);
 
 pub(crate) struct Member {
-    /// From 1; another one when the node was replaced.
+    /// The node number, starting at 1. A replacement gets a new number.
     number: AtomicU64,
     machine: Mutex<Arc<Machine>>,
     life: Mutex<Option<Arc<MemberLife>>>,
-    /// How far the machine's wall clock is ahead of the right time; outlives the node.
+    /// How far the machine's wall clock is ahead of the true time. The offset survives restarts.
     clock_off_ms: AtomicI64,
-    /// Of the node since its start.
+    /// The running node, if any.
     clock: Mutex<Option<Arc<MajorityClock>>>,
 }
 
-/// From a start of the node to its end.
+/// One run of a node, from startup until it stops or crashes.
 pub(crate) struct MemberLife {
     pub(super) number: u64,
     pub(super) node: Node,
@@ -64,7 +64,7 @@ impl Member {
         self.machine.lock().clone()
     }
 
-    /// Puts an empty machine in the place of a lost one, for the node `number`.
+    /// Replaces a lost machine with an empty one for the node `number`.
     pub(super) fn replace(&self, number: u64) {
         *self.machine.lock() = Arc::default();
         self.number.store(number, Ordering::Relaxed);
@@ -74,7 +74,7 @@ impl Member {
         self.clock.lock().clone()
     }
 
-    /// Sets the wall clock to `off_ms` ahead of the right time.
+    /// Sets the wall clock `off_ms` ahead of the true time.
     pub(super) fn set_clock(&self, off_ms: i64) {
         let before_ms = self.clock_off_ms.swap(off_ms, Ordering::Relaxed);
         if let Some(life) = self.running() {
@@ -82,12 +82,12 @@ impl Member {
         }
     }
 
-    /// None while the node is down or starts.
+    /// Returns `None` while the node is down or starting.
     pub(super) fn running(&self) -> Option<Arc<MemberLife>> {
         self.life.lock().clone()
     }
 
-    /// Returns when the node is ready, for which it needs a majority.
+    /// Returns once the node is ready, which requires a quorum.
     pub(super) async fn start(&self, cluster: &Cluster) -> anyhow::Result<()> {
         let (world, network, number) = (cluster.world.clone(), cluster.network.clone(), self.number());
         let power = Arc::new(Power::with(move || network.bury(number)));
@@ -119,7 +119,7 @@ impl Member {
         Ok(())
     }
 
-    /// Ends the node's life as `end` says, and leaves what the disk holds by then to the next one.
+    /// Stops or crashes the node as `end` specifies. The next run starts from the disk's state at that point.
     pub(super) async fn end(&self, cluster: &Cluster, end: End) -> anyhow::Result<()> {
         let Some(life) = self.life.lock().take() else { return Ok(()) };
         *self.clock.lock() = None;
@@ -130,7 +130,7 @@ impl Member {
         life.disk.end_now(end.clone());
         life.disk.hand_over();
         if end != End::Stop {
-            // The tasks of a dead node go on until they are stopped, on a disk and behind links that reach nobody.
+            // A crashed node's tasks keep running until they are stopped, but its disk and links are disconnected.
             cluster.tasks.spawn(async move { drop(timeout(ENDED_WITHIN, life.node.shutdown()).await) });
         }
         cluster.ends.lock().push(end);

@@ -1,7 +1,7 @@
 //! The context file: named addresses and keys, one of them selected.
 //!
-//! Each change reads the file, changes one context and replaces the file whole, under a lock: two commands at once do
-//! not lose each other's key, which may be the only copy.
+//! Each change reads, modifies and replaces the whole file while holding a lock. Otherwise concurrent commands could
+//! overwrite each other's API keys, and the file may hold the only copy.
 
 use std::{
     collections::BTreeMap,
