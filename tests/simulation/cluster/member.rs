@@ -31,7 +31,7 @@ pub(crate) struct Member {
     life: Mutex<Option<Arc<MemberLife>>>,
     /// How far the machine's wall clock is ahead of the true time. The offset survives restarts.
     clock_off_ms: AtomicI64,
-    /// The running node, if any.
+    /// The clock of the running node. Each restart replaces it.
     clock: Mutex<Option<Arc<MajorityClock>>>,
 }
 
