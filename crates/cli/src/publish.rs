@@ -141,6 +141,13 @@ async fn publish_lines(arguments: &PublishArguments, session: &Session) -> Resul
             }
             more = lines.read() => more?,
         };
+        // An empty pipe usually means that the command before it failed. Only an explicit `-` allows empty input.
+        if !more && lines.number == 0 && arguments.data.is_none() {
+            return Err(Failure::usage(
+                "stdin is empty, so nothing was published",
+                "pass the event data as an argument",
+            ));
+        }
         if !more || stream.given_up.is_some() {
             return stream.finish().await;
         }

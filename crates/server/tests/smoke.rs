@@ -1,6 +1,9 @@
 //! Smoke tests that run the real binary on one and on three nodes. The longer suites are in `tests/`.
 
-use std::{process::Command, time::Duration};
+use std::{
+    process::{Command, Stdio},
+    time::Duration,
+};
 
 use anyhow::{Context, ensure};
 use fanfare_tests::{
@@ -49,6 +52,17 @@ async fn a_cluster_delivers_every_acknowledged_event_after_a_crash() -> anyhow::
     let mut cluster = Cluster::start(&SETTINGS).await?;
     let key = cluster.key()?;
     publish_across_a_crash(&mut cluster.nodes, &key).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn publishing_from_an_empty_pipe_fails() -> anyhow::Result<()> {
+    let node = Node::start(&SETTINGS).await?;
+    let address = node.address().context("the node is not running")?;
+    let arguments = ["publish", EVENT_TYPE, "--addr", address, "--key", &node.key()?];
+    let output = Command::new(program()?).args(arguments).stdin(Stdio::piped()).output()?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.code() == Some(2) && stderr.contains("stdin is empty"), "{stderr}");
+    Ok(())
 }
 
 /// Kills and restarts the first node under load, then checks that every acknowledged event was stored, delivered in

@@ -9,7 +9,7 @@ use fanfare_api::{
     json::{self, json_path},
     reflect::{DynamicMessage, FieldDescriptor, Value},
 };
-use http::{HeaderMap, request::Parts};
+use http::{HeaderMap, header, request::Parts};
 use url::form_urlencoded;
 
 use crate::{body, problem::Problem};
@@ -169,6 +169,10 @@ fn bind_headers(route: &Route, headers: &HeaderMap, message: &mut DynamicMessage
         && let Some(key) = single_header(headers, IDEMPOTENCY_KEY)?
     {
         message.set_field(&field, Value::String(key.to_owned()));
+    }
+    // A read may ignore this header and return the whole resource, but a change must not ignore a precondition.
+    if route.verb != Verb::Get && headers.contains_key(header::IF_NONE_MATCH) {
+        return Err(Problem::field("If-None-Match", "is not supported: use If-Match"));
     }
     let Some(condition) = single_header(headers, IF_MATCH)?.filter(|condition| *condition != "*") else {
         return Ok(());

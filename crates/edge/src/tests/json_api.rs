@@ -150,6 +150,8 @@ async fn if_match_rejects_a_change_to_a_resource_that_changed_since_it_was_read(
             (412, "ETAG_MISMATCH", "")
         );
     }
+    let negated = api.send_with(&patch, &[("if-none-match", "*")], &change).await;
+    assert_eq!(negated.problem(), (400, "REQUEST_INVALID", "If-None-Match"));
     let unconditional =
         api.send_with(&format!("POST {path}/test"), &[("if-match", etag)], &Value::Null).await;
     assert_eq!(unconditional.problem(), (400, "REQUEST_INVALID", "If-Match"));

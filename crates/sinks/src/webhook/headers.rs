@@ -54,8 +54,11 @@ pub(super) fn add(headers: &mut HeaderMap, own: &[WebhookHeader]) -> Result<(), 
         )));
     }
     for WebhookHeader { name: text, value } in own {
-        let name = HeaderName::try_from(text).ok().filter(|name| is_allowed(name.as_str()));
-        let name = name.ok_or_else(|| wrong(format!(
+        // Do not quote a malformed name. It is often a whole header line, including the secret.
+        let name = HeaderName::try_from(text).map_err(|_| {
+            wrong("has an invalid header name; give the name and the value separately".to_owned())
+        })?;
+        let name = Some(name).filter(|name| is_allowed(name.as_str())).ok_or_else(|| wrong(format!(
             "cannot include {text:?}; use authorization, a name that ends in key or token, or an x- name that does not control proxies"
         )))?;
         let is_printable =
@@ -90,6 +93,13 @@ mod tests {
     fn is_taken(name: &str, value: &str) -> bool {
         add(&mut HeaderMap::new(), &[WebhookHeader { name: name.to_owned(), value: value.to_owned() }])
             .is_ok()
+    }
+
+    #[test]
+    fn a_malformed_name_is_not_quoted_in_the_error() {
+        let header = WebhookHeader { name: "authorization: bearer hunter2".to_owned(), value: String::new() };
+        let error = add(&mut HeaderMap::new(), &[header]).unwrap_err();
+        assert!(!error.problem.contains("hunter2"), "{}", error.problem);
     }
 
     #[test]
