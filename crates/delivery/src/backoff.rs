@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use crate::RetryPolicy;
 
-/// Upper bound of a delay that a sink asks for.
+/// The maximum retry delay that a sink can request.
 const RETRY_AFTER_MS_MAX: u64 = 60 * 60 * 1000;
-/// Growth from probe to probe of a sink that is down.
+/// The backoff multiplier between probes.
 const PROBE_FACTOR: f64 = 2.0;
 
-/// Delay before the attempt that follows `failures` failed ones, at least `retry_after`.
+/// Returns the retry delay after `failures` failed attempts. It is at least `retry_after`.
 pub(crate) fn retry_delay_ms(
     policy: &RetryPolicy,
     failures: u32,
@@ -23,8 +23,8 @@ pub(crate) fn retry_delay_ms(
     jitter(ceiling, random).max(retry_after_ms(retry_after))
 }
 
-/// Delay before the next probe of a sink that has failed `probes` probes since it went down, at least `retry_after` and
-/// half of the backoff: an immediate probe tells nothing.
+/// Returns the probe delay after `probes` failed probes. It is at least `retry_after`, and at least half the backoff
+/// because an immediate probe would yield no new information.
 pub(crate) fn probe_delay_ms(
     policy: &RetryPolicy,
     probes: u32,
@@ -48,13 +48,13 @@ fn ceiling_ms(initial_ms: u64, max_ms: u64, factor: f64, failures: u32) -> u64 {
     ((initial_ms as f64 * factor.powi(exponent)) as u64).min(max_ms)
 }
 
-/// Uniform in 0..=ceiling.
+/// Returns a uniformly distributed value in `0..=ceiling`.
 fn jitter(ceiling: u64, random: u64) -> u64 {
     let scaled = ((u128::from(ceiling) + 1) * u128::from(random)) >> 64;
     u64::try_from(scaled).expect("a part of a u64 is a u64")
 }
 
-/// The delay that a sink asks for, at most an hour.
+/// Returns the delay requested by the sink, capped at one hour.
 pub(crate) fn retry_after_ms(retry_after: Option<Duration>) -> u64 {
     retry_after
         .map_or(0, |delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX).min(RETRY_AFTER_MS_MAX))

@@ -35,23 +35,23 @@ use crate::{
     sink_pool::SinkPool,
 };
 
-/// Memory for pinned schemas that are kept compiled.
+/// The memory limit for the cache of compiled pinned schemas.
 const SCHEMA_BYTES_MAX: usize = 64 << 20;
 
 /// Everything that deliveries depend on.
 #[derive(Clone)]
 pub struct DeliveryParts {
     pub catalog: Catalog,
-    /// Where the partitions of `events` and `dead-letters` are.
+    /// Locates the `events` and `dead-letters` partitions.
     pub directory: Directory,
     pub sinks: Factory,
-    /// Takes attempts and errors for their logs.
+    /// Records entries in the attempt and error logs.
     pub recorder: Recorder,
-    /// Time, and the seed of the jitter.
+    /// Provides the clock and the jitter seed.
     pub environment: Environment,
 }
 
-/// Reason why a change of a subscription is not known to be in effect.
+/// The reason a subscription change could not be confirmed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReconcileError {
     #[error("partition {partition} did not confirm in time; it takes effect there later")]
@@ -78,11 +78,11 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// Starts one leader per led partition: fan-out, attachments, deliveries and retention. Partitions that the
-    /// directory adds, moves or removes later are followed.
+    /// Starts delivery for every partition that this node leads, and tracks partitions that the directory later adds,
+    /// moves or removes.
     ///
     /// # Panics
-    /// Outside a Tokio runtime.
+    /// Panics if called outside a Tokio runtime.
     #[must_use]
     pub fn start(parts: DeliveryParts, options: DeliveryOptions) -> Self {
         Self::start_with_intervals(parts, options, Intervals::default())
@@ -129,12 +129,11 @@ impl Delivery {
         Self { context, directory, slots, tasks, cancel }
     }
 
-    /// Waits until every partition of the account's shard has attached the subscription as it is in the catalog, or
-    /// detached it if it is not there any more. Events committed after that are matched accordingly.
+    /// Waits until every partition in the account's shard has applied the subscription's latest revision or its
+    /// deletion. The change applies to all events committed after this returns.
     ///
     /// # Errors
-    /// If a partition did not within the time for it, or is on another node. The change takes effect later all the
-    /// same.
+    /// Fails if a partition does not confirm in time or is on another node. The change still takes effect later.
     pub async fn reconciled(
         &self,
         account: AccountId,
@@ -146,7 +145,7 @@ impl Delivery {
                 return Err(ReconcileError::NotLocal(elsewhere));
             }
             let confirmed = timeout_at(deadline, self.confirmed(partition, account, subscription));
-            // A leader that drains takes no changes any more: the next start does.
+            // A draining leader accepts no more changes. They are applied after the next startup.
             let confirmed = self.context.draining.run_until_cancelled(confirmed).await;
             if !matches!(confirmed, Some(Ok(()))) {
                 return Err(self.unreconciled(partition, account, subscription));
@@ -155,8 +154,8 @@ impl Delivery {
         Ok(())
     }
 
-    /// True if every partition of the account's shard has what [`Self::reconciled`] waits for. A partition on another node
-    /// is not known to.
+    /// Returns true if the condition that [`Self::reconciled`] waits for holds. A partition on another node counts as
+    /// unconfirmed.
     #[must_use]
     pub fn is_in_effect(&self, account: AccountId, subscription: SubscriptionId) -> bool {
         self.partitions_of(account, subscription).into_iter().all(|partition| {
@@ -165,12 +164,12 @@ impl Delivery {
         })
     }
 
-    /// Begins a redrive of the dead letters that the subscription has now. Returns when that is replicated; the work goes
-    /// on by itself, through restarts.
+    /// Starts a redrive of the subscription's current dead letters and returns once it is replicated. The redrive
+    /// continues in the background and survives restarts.
     ///
     /// # Errors
-    /// If the partition of the dead letters has no leader here, another redrive of the subscription runs, or there are too
-    /// many.
+    /// Fails if this node does not lead the dead-letter partition, the subscription already has a running redrive, or
+    /// there are too many redrives.
     pub async fn start_redrive(&self, account: AccountId, new: NewRedrive) -> Result<Redrive, RedriveError> {
         let NewRedrive { id, subscription, kind, filter } = new;
         let partition = self.directory.recovered(self.dead_letters().partition_of(account)).await?;
@@ -181,10 +180,10 @@ impl Delivery {
         Ok(started)
     }
 
-    /// Cancels a redrive that runs. What was delivered stays so, and no letter is lost.
+    /// Cancels a running redrive. Dead letters that it has not delivered stay in the queue.
     ///
     /// # Errors
-    /// If the partition of the dead letters has no leader here, or the account has no such redrive.
+    /// Fails if this node does not lead the dead-letter partition or the account has no such redrive.
     pub async fn cancel_redrive(&self, account: AccountId, id: RedriveId) -> Result<Redrive, RedriveError> {
         let partition = self.directory.recovered(self.dead_letters().partition_of(account)).await?;
         Ok(partition.cancel_redrive(id, account).await?)
@@ -226,13 +225,14 @@ impl Delivery {
         &self.directory
     }
 
-    /// Requests under way to each sink that has any. A worker that is about to send counts as one until [`Self::shutdown`].
+    /// Returns the number of in-flight requests for each sink that has any. Until [`Self::shutdown`], a worker that is
+    /// about to send counts as one.
     #[must_use]
     pub fn running_requests(&self) -> BTreeMap<SinkId, usize> {
         self.context.sinks.running_requests()
     }
 
-    /// Numbers for an operator. Looks at each subscription of each partition that this node leads.
+    /// Collects metrics by scanning every subscription in the partitions that this node leads.
     #[must_use]
     pub fn metrics(&self) -> DeliveryMetrics {
         let mut subscriptions = BTreeMap::<_, SubscriptionBacklog>::new();
@@ -247,13 +247,13 @@ impl Delivery {
         DeliveryMetrics { attempts: self.context.sinks.attempts(), subscriptions }
     }
 
-    /// No new attempts; running ones end, up to `drain`; then progress is replicated and everything stops.
+    /// Stops starting attempts, waits up to `drain` for those in flight, replicates progress and stops all tasks.
     pub async fn shutdown(&self, drain: Duration) {
-        // The deadline of the first call holds.
+        // Keep the deadline from the first call.
         self.context.drain_until.get_or_init(|| Instant::now() + drain);
         self.context.draining.cancel();
         self.tasks.close();
-        // A leader that waits for its partition does not drain by itself.
+        // A leader that is waiting for its partition does not drain automatically.
         let idle = self.slots.borrow().values().all(|slot| !slot.is_leading());
         if idle || timeout_at(Instant::now() + drain + RESTART_MAX, self.tasks.wait()).await.is_err() {
             self.cancel.cancel();
@@ -287,18 +287,18 @@ impl Delivery {
         if reads_all { self.directory.partitions_of(Stream::Events) } else { shard }
     }
 
-    /// The slot of this replica; none while its task is about to start.
+    /// Returns the replica's slot, or `None` if its task has not started yet.
     fn slot(&self, partition: &Partition) -> Option<Arc<PartitionSlot>> {
         let slot = self.slots.borrow().get(&partition.id()).cloned();
         slot.filter(|slot| slot.partition.is_same_replica(partition))
     }
 
-    /// The subscription in the newest catalog.
+    /// Returns the subscription from the latest catalog.
     fn configured(&self, account: AccountId, subscription: SubscriptionId) -> Option<Arc<Subscription>> {
         self.context.catalog.view().account(account)?.subscriptions.get(&subscription).cloned()
     }
 
-    /// Ends when the partition on this node has applied the newest revision of the subscription, or its deletion.
+    /// Waits until the local replica has applied the subscription's latest revision or its deletion.
     async fn confirmed(&self, partition: PartitionId, account: AccountId, subscription: SubscriptionId) {
         let mut slots = self.slots.clone();
         loop {
@@ -307,7 +307,7 @@ impl Delivery {
                 match &slot {
                     Some(slot) => {
                         let mut changed = slot.changed.subscribe();
-                        // Told of what a leader elsewhere attaches, too.
+                        // This also reports attachments made by a leader on another node.
                         let mut applied = slot.partition.attachment_changes();
                         loop {
                             if self.is_reconciled(slot, account, subscription) {
@@ -332,7 +332,7 @@ impl Delivery {
         }
     }
 
-    /// Reason why the partition has not attached the configured subscription.
+    /// Returns the reason the partition has not attached the configured subscription.
     fn unreconciled(
         &self,
         partition: PartitionId,
@@ -351,9 +351,9 @@ impl Delivery {
         }
     }
 
-    /// The partition has applied the newest revision of the subscription, or its deletion. The leader takes pauses,
-    /// sinks and deletions into account before it proposes the change, so that the replicated attachment answers for
-    /// all of them.
+    /// Returns true if the partition has applied the subscription's latest revision or its deletion. The leader applies
+    /// pauses, sink changes and deletions before it proposes the change, so the replicated attachment confirms those
+    /// too.
     fn is_reconciled(&self, slot: &PartitionSlot, account: AccountId, subscription: SubscriptionId) -> bool {
         let configured = self.configured(account, subscription);
         match (configured, slot.partition.attachment(subscription)) {

@@ -1,9 +1,9 @@
-//! From a partition's log to the sinks: fan-out, per-key order, the window in flight, retries, outages, dead letters.
+//! Delivers events from a partition's log to sinks, with fan-out, per-key ordering, retries and dead-lettering.
 //!
-//! Everything here runs only while this node leads a partition and is rebuilt from what the partition has
-//! replicated. Sinks make single attempts; time, retries, order and what finally becomes of an event are decided
-//! here alone. Nothing is settled before it is certain, and nothing that was matched is forgotten:
-//! `matched = delivered + dead-lettered + expired + cancelled + pending`, at any moment.
+//! Delivery runs only while this node leads the partition, and a new leader rebuilds it from the replicated state.
+//! Sinks make single attempts. This crate controls timing, retries, ordering and each event's final outcome. An event
+//! is settled only once that outcome is certain, and every matched event is accounted for at all times: `matched =
+//! delivered + dead-lettered + expired + cancelled + pending`.
 
 mod delivery;
 mod live_state;

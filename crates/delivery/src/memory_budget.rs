@@ -1,11 +1,11 @@
-//! Memory of events on their way to sinks: one budget for the node, of which every account has a part.
+//! The node's memory budget for in-flight events, shared fairly among accounts.
 //!
-//! An event holds its part for as long as its bytes are somewhere in memory, whoever drops them last. The budget has
-//! three parts, so that nobody waits for memory that waits for him:
+//! An event counts against the budget until the last reference to its bytes is dropped. To avoid deadlock, the budget
+//! has three pools:
 //!
-//! - events take the first while there is room, and stay in the log otherwise;
-//! - a subscription without any event in memory takes one from the second, in its turn;
-//! - requests take the third until they end, which their timeouts see to.
+//! - Events use the first pool while it has capacity, and otherwise stay in the log.
+//! - A subscription with no events in memory queues for the second pool to load one.
+//! - Requests use the third pool until they complete or time out.
 
 use std::sync::Arc;
 
@@ -15,15 +15,15 @@ use fanfare_model::AccountId;
 
 use crate::DeliveryOptions;
 
-/// Memory that an event takes besides its bytes, and its part of a request besides those.
+/// The memory overhead per event, charged once for the event and once more in a request.
 const OVERHEAD_BYTES: usize = 256;
-/// Parked keys of all accounts, half a KiB each; one account has an eighth at most.
+/// The maximum number of parked keys across all accounts, at 512 bytes each. One account can use at most an eighth.
 const PARKED_KEYS_MAX: usize = 512 << 10;
-/// Keys that a subscription may have parked in any case.
+/// The number of parked keys that every subscription is guaranteed.
 const PARKED_KEYS_MIN: usize = 16;
-/// Room that a subscription takes ahead of its parked keys.
+/// The number of spare parked-key slots that a subscription reserves.
 const PARKED_KEYS_AHEAD: usize = 64;
-/// Memory that a subscription gets when its turn to read on has come.
+/// The memory granted to a waiting subscription when its turn comes.
 const TURN_BYTES: usize = 64 << 10;
 
 pub(crate) type MemoryPermit = FairPermit<AccountId>;
@@ -37,11 +37,11 @@ struct Parts {
     single_events: FairLimiter<AccountId>,
     requests: FairLimiter<AccountId>,
     parked_keys: FairLimiter<AccountId>,
-    /// Larger events and requests count as much: they would wait for ever.
+    /// The maximum charge for one event or request. A larger charge could never be granted.
     counted_bytes_max: usize,
 }
 
-/// The part of the budget that one account has. Cheap to clone.
+/// One account's share of the budget. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct AccountMemory {
     budget: MemoryBudget,
@@ -51,18 +51,18 @@ pub(crate) struct AccountMemory {
 /// Memory for the events of one read of the log.
 pub(crate) struct ReadMemory {
     pub(crate) account: AccountMemory,
-    /// Taken already, in the subscription's turn.
+    /// Memory already granted to the subscription after it waited for its turn.
     pub(crate) granted: Option<MemoryPermit>,
-    /// Nothing of the kind that is read is in memory: one event is read in any case.
+    /// Whether to read one event even if memory is short, because no event of this kind is in memory.
     pub(crate) takes_single_event: bool,
-    /// Size of the first event that found no room.
+    /// The size of the first event that did not fit.
     refused_bytes: Option<usize>,
 }
 
-/// Room for the parked keys of one subscription in one partition.
+/// Capacity for one subscription's parked keys in one partition.
 pub(crate) struct ParkedKeyRoom(FairPermit<AccountId>);
 
-/// Bytes with the memory that they hold.
+/// Bytes together with their memory permit.
 struct HeldBytes {
     bytes: Bytes,
     _permit: MemoryPermit,
@@ -103,19 +103,20 @@ impl MemoryBudget {
 }
 
 impl AccountMemory {
-    /// The `size_bytes` that `copy` makes, with their memory; none, and no copy, if there is no room.
+    /// Reserves `size_bytes` and attaches the permit to the result of `copy`. Returns `None` without calling `copy` if
+    /// the memory is not available.
     pub(crate) fn try_hold(&self, size_bytes: usize, copy: impl FnOnce() -> Bytes) -> Option<Bytes> {
         let permit = self.budget.0.events.try_acquire(self.account, self.counted(size_bytes))?;
         Some(held(copy(), permit))
     }
 
-    /// Memory to read on with, when there is some and it is this one's turn.
+    /// Waits for this caller's turn and returns memory for the next read.
     pub(crate) async fn turn(self) -> MemoryPermit {
         let amount = TURN_BYTES.min(self.budget.0.counted_bytes_max / 4);
         self.budget.0.events.acquire_many(self.account, amount).await
     }
 
-    /// Memory for a request with events of `size_bytes` in all. Waits for the end of other requests.
+    /// Waits for the memory for a request whose events total `size_bytes`.
     pub(crate) async fn request(&self, size_bytes: usize) -> MemoryPermit {
         self.budget.0.requests.acquire_many(self.account, self.counted(size_bytes)).await
     }
@@ -130,14 +131,14 @@ impl AccountMemory {
 }
 
 impl ParkedKeyRoom {
-    /// Holds room for `keys`, and tells whether there is some for another one.
+    /// Adjusts the reservation to `keys` and returns true if another key fits.
     pub(crate) fn follow(&mut self, keys: usize) -> bool {
         let Self(permit) = self;
         let (held, wanted) = (permit.amount(), if keys == 0 { 0 } else { keys + PARKED_KEYS_AHEAD });
         if held > wanted + PARKED_KEYS_AHEAD || keys == 0 && held > 0 {
             permit.shrink(held - wanted);
         } else if held <= keys && keys > 0 {
-            // Refused, it is tried again after the next change.
+            // If this fails, the next change retries it.
             let _is_granted = permit.try_grow(wanted - held);
         }
         keys < permit.amount().max(PARKED_KEYS_MIN)
@@ -149,8 +150,8 @@ impl ReadMemory {
         Self { account, granted, takes_single_event: false, refused_bytes: None }
     }
 
-    /// A copy of the bytes with its memory, or none and the read has to end. A copy, because a slice would keep the whole
-    /// chunk that was read in memory.
+    /// Copies the bytes and charges them to the budget. Returns `None` if they do not fit, in which case the read must
+    /// stop. A slice would keep the whole chunk in memory.
     pub(crate) fn try_copy(&mut self, bytes: &[u8]) -> Option<Bytes> {
         let size_bytes = self.account.counted(bytes.len());
         let permit = self.granted.as_mut().and_then(|granted| granted.split(size_bytes));
@@ -162,12 +163,12 @@ impl ReadMemory {
         permit.map(|permit| held(Bytes::copy_from_slice(bytes), permit))
     }
 
-    /// An event found no room.
+    /// Returns true if an event did not fit.
     pub(crate) fn is_short(&self) -> bool {
         self.refused_bytes.is_some()
     }
 
-    /// Waits for the memory of the event that was refused first, if that one is read in any case.
+    /// Waits for memory for the first event that did not fit, if this read must return at least one event.
     pub(crate) async fn wait_for_single_event(&mut self) -> bool {
         let Some(size_bytes) = self.refused_bytes.filter(|_| self.takes_single_event) else { return false };
         let (budget, owner) = (&self.account.budget.0, self.account.account);

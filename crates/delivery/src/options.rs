@@ -1,36 +1,36 @@
-//! The operator's settings of deliveries.
+//! Operator settings for delivery.
 
 /// Limits and intervals of deliveries.
 #[derive(Clone, Debug)]
 pub struct DeliveryOptions {
-    /// Maximum of events of one subscription in one partition that are unsettled in memory, or settled and not yet
-    /// replicated. Bounds the duplicates after a crash.
+    /// The maximum number of events, per subscription and partition, that are unsettled in memory or whose settlement
+    /// is not yet replicated. This bounds the number of duplicates after a crash.
     pub window_events: usize,
-    /// The same limit in bytes; one event may exceed the limit alone.
+    /// The same limit in bytes. A single event may exceed it.
     pub window_bytes: usize,
-    /// Progress is replicated at half a window or after this interval.
+    /// Progress is replicated after this interval, or earlier once half a window is settled.
     pub advance_interval_ms: u64,
     /// Concurrent requests per sink; a sink's own setting may be lower.
     pub sink_concurrency: usize,
-    /// The policy of sinks without settings of their own.
+    /// The retry policy for sinks that do not define one.
     pub retry: RetryPolicy,
-    /// Keys of one subscription in one partition that are held back by a failing event. Events of further failing keys
-    /// take up room in the window.
+    /// The maximum number of keys blocked by a failing event, per subscription and partition. Beyond it, the events of
+    /// failing keys stay in the window.
     pub parked_keys_max: usize,
-    /// Memory for events on their way to the sinks of all accounts. Events without room stay in the log.
+    /// The memory limit for in-flight events across all accounts. Events that do not fit stay in the log.
     pub memory_bytes: usize,
-    /// Memory for those of one account; never more than is free for others.
+    /// The memory limit per account. An account also never holds more than remains free for others.
     pub account_memory_bytes: usize,
     /// Size of one read of the log.
     pub fanout_chunk_bytes: u64,
-    /// No event is sent to any sink, and none that waits is given up for its age.
+    /// Pauses all deliveries. Pending events do not expire while deliveries are paused.
     pub paused: bool,
 }
 
 impl DeliveryOptions {
-    /// Upper bound of `window_events`: a subscription's replicated record has room for so many.
+    /// The upper bound for `window_events`, set by the capacity of a subscription's replicated record.
     pub const WINDOW_EVENTS_MAX: usize = 4096;
-    /// Upper bound of `parked_keys_max`: a checkpoint has 36 bytes for each.
+    /// The upper bound for `parked_keys_max`. Each parked key adds 36 bytes to a checkpoint.
     pub const PARKED_KEYS_MAX: usize = 65_536;
 }
 
@@ -40,23 +40,23 @@ pub struct RetryPolicy {
     pub initial_ms: u64,
     pub max_ms: u64,
     pub factor: f64,
-    /// Attempts for an event that fails alone before it becomes a dead letter. None: it is attempted until retention
-    /// overtakes it.
+    /// The number of attempts before an event that fails on a healthy sink is dead-lettered. With `None`, it is retried
+    /// until its retention period ends.
     pub attempts_max: Option<u32>,
-    /// Rejections after which an event becomes a dead letter where no other key proves that the sink takes events.
-    /// With 0 the first rejection is final.
+    /// The number of rejections before an event is dead-lettered when no other key shows that the sink accepts events.
+    /// With 0, the first rejection is final.
     pub rejections_min: u32,
-    /// The least time that they take.
+    /// The minimum time that those rejections must span.
     pub rejected_for_min_ms: u64,
-    /// First delay between probes of a sink that is down, or throttles without naming a time.
+    /// The initial delay between probes of a sink that is down, or that throttles without specifying a retry delay.
     pub probe_initial_ms: u64,
     /// Upper bound of the delay between probes.
     pub probe_max_ms: u64,
 }
 
 impl RetryPolicy {
-    /// The product's rule for [`Self::rejections_min`].
+    /// The production value of [`Self::rejections_min`].
     pub const REJECTIONS_MIN: u32 = 10;
-    /// The product's rule for [`Self::rejected_for_min_ms`].
+    /// The production value of [`Self::rejected_for_min_ms`].
     pub const REJECTED_FOR_MIN_MS: u64 = 10 * 60 * 1_000;
 }

@@ -1,7 +1,8 @@
-//! One limit that many owners share, and nobody takes whole; and the limit of a rate.
+//! Fair sharing of a limit among many owners, and a token bucket for rate limiting.
 //!
-//! An owner may take more only while as much is free as the owner has: one owner gets at most a half, two a third each,
-//! and there is always room for the next. No owner needs a reservation of its own, so idle owners cost nothing.
+//! An owner can acquire more only while the free capacity is at least what it holds. One owner therefore gets at most
+//! half of the limit and two get a third each, which leaves capacity for the next owner. There are no per-owner
+//! reservations, so idle owners cost nothing.
 
 mod token_bucket;
 
@@ -17,7 +18,7 @@ use tokio::sync::oneshot;
 
 pub use self::token_bucket::TokenBucket;
 
-/// Identity of a holder of a part of the limit.
+/// The identity of a permit holder.
 pub trait Owner: Copy + Eq + Hash + Send + Sync + 'static {}
 
 impl<T: Copy + Eq + Hash + Send + Sync + 'static> Owner for T {}
@@ -30,7 +31,7 @@ struct OwnerTable<O: Owner> {
     owner_max: usize,
     used: usize,
     owners: HashMap<O, Holding<O>>,
-    /// Owners that wait, each once, the one whose turn is next first.
+    /// Waiting owners in round-robin order. Each appears once.
     turns: VecDeque<O>,
 }
 
@@ -44,13 +45,13 @@ struct Waiter<O: Owner> {
     granted: oneshot::Sender<FairPermit<O>>,
 }
 
-/// A waiter with its amount, which is taken already.
+/// A waiter whose amount has already been reserved.
 struct Grant<O: Owner> {
     owner: O,
     waiter: Waiter<O>,
 }
 
-/// A part of the limit, given back when dropped.
+/// A share of the limit, released on drop.
 pub struct FairPermit<O: Owner> {
     limiter: FairLimiter<O>,
     owner: O,
@@ -64,33 +65,34 @@ impl<O: Owner> Clone for FairLimiter<O> {
 }
 
 impl<O: Owner> FairLimiter<O> {
-    /// `limit` for all owners together; none holds more than `owner_max`.
+    /// Creates a limiter with a total capacity of `limit`, of which one owner can hold at most `owner_max`.
     #[must_use]
     pub fn new(limit: usize, owner_max: usize) -> Self {
         let state = OwnerTable { limit, owner_max, used: 0, owners: HashMap::new(), turns: VecDeque::new() };
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// A permit for `amount`, which may be 0; none if the owner has its share.
+    /// Returns a permit for `amount`, which may be 0, or `None` if that would exceed the owner's share.
     #[must_use]
     pub fn try_acquire(&self, owner: O, amount: usize) -> Option<FairPermit<O>> {
         let taken = self.0.lock().take(owner, amount);
         taken.then(|| self.permit(owner, amount))
     }
 
-    /// A permit for nothing, to grow.
+    /// Returns an empty permit that can grow later.
     #[must_use]
     pub fn empty_permit(&self, owner: O) -> FairPermit<O> {
         self.permit(owner, 0)
     }
 
-    /// A permit for one, as [`Self::acquire_many`].
+    /// Waits for a permit for one unit. See [`Self::acquire_many`].
     pub async fn acquire(&self, owner: O) -> FairPermit<O> {
         self.acquire_many(owner, 1).await
     }
 
-    /// A permit for `amount`, when the owner may have it: never, if that is more than an owner ever may. Owners that wait
-    /// take turns; within an owner, who waits longest is first. Cancel-safe.
+    /// Waits for a permit for `amount`. Never completes if `amount` exceeds the largest possible share.
+    ///
+    /// Owners are served round-robin, and each owner's waiters in FIFO order. This method is cancel safe.
     pub async fn acquire_many(&self, owner: O, amount: usize) -> FairPermit<O> {
         let granted = {
             let mut state = self.0.lock();
@@ -104,7 +106,7 @@ impl<O: Owner> FairLimiter<O> {
         granted.await.expect("the limiter that this future holds has the other end")
     }
 
-    /// True while somebody waits for a permit of this owner.
+    /// Returns true if a task is waiting for a permit for this owner.
     #[must_use]
     pub fn is_awaited(&self, owner: O) -> bool {
         let state = self.0.lock();
@@ -114,7 +116,7 @@ impl<O: Owner> FairLimiter<O> {
             .is_some_and(|holding| holding.waiting.iter().any(|waiter| !waiter.granted.is_closed()))
     }
 
-    /// Sum of all permits.
+    /// Returns the total amount held by all permits.
     #[must_use]
     pub fn used(&self) -> usize {
         self.0.lock().used
@@ -130,7 +132,7 @@ impl<O: Owner> FairLimiter<O> {
         let granted = state.grant();
         drop(state);
         for Grant { owner, waiter } in granted {
-            // A waiter that left meanwhile leaves its permit to the next: dropped here, outside the lock.
+            // If the waiter was cancelled, drop its permit here, outside the lock, so that the next waiter gets it.
             drop(waiter.granted.send(self.permit(owner, waiter.amount)));
         }
     }
@@ -177,7 +179,7 @@ impl<O: Owner> OwnerTable<O> {
         granted
     }
 
-    /// Takes for those that wait, one of each owner in turn, until none of them may have more.
+    /// Reserves capacity for waiters, round-robin by owner, until no more can be served.
     fn grant(&mut self) -> Vec<Grant<O>> {
         let mut granted = Vec::new();
         let mut refused = 0;
@@ -215,24 +217,24 @@ impl<O: Owner> FairPermit<O> {
         self.amount
     }
 
-    /// Takes `amount` more; false, and nothing taken, if the owner has its share.
+    /// Adds `amount` to the permit. Returns false and changes nothing if that would exceed the owner's share.
     pub fn try_grow(&mut self, amount: usize) -> bool {
         let taken = self.limiter.0.lock().take(self.owner, amount);
         self.amount += if taken { amount } else { 0 };
         taken
     }
 
-    /// A permit of its own for `amount` of this one; none if this one is smaller.
+    /// Splits `amount` off into a new permit. Returns `None` if this permit holds less than `amount`.
     #[must_use]
     pub fn split(&mut self, amount: usize) -> Option<Self> {
         self.amount = self.amount.checked_sub(amount)?;
         Some(self.limiter.permit(self.owner, amount))
     }
 
-    /// Gives `amount` back.
+    /// Releases `amount`.
     ///
     /// # Panics
-    /// If the permit is smaller.
+    /// Panics if the permit holds less than `amount`.
     pub fn shrink(&mut self, amount: usize) {
         self.amount =
             self.amount.checked_sub(amount).expect("invariant violation: more is given back than taken");

@@ -1,22 +1,23 @@
-//! A limit of a rate, as a token bucket that is known by one time (the generic cell rate algorithm of ITU-T I.371). Pure.
+//! A token bucket whose state is a single timestamp (the generic cell rate algorithm, ITU-T I.371). The caller supplies
+//! the time.
 
 use std::time::Duration;
 
-/// Tokens that come at a rate, and are kept up to a burst. Times are since any moment that stays.
+/// A rate limiter that allows bursts. Times are measured from any fixed instant.
 #[derive(Clone, Debug)]
 pub struct TokenBucket {
-    /// Time in which a token comes.
+    /// The time to add one token.
     interval: Duration,
-    /// Time in which an empty bucket is filled.
+    /// The time to refill an empty bucket.
     depth: Duration,
     full_at: Duration,
 }
 
 impl TokenBucket {
-    /// A full bucket.
+    /// Creates a full bucket.
     ///
     /// # Panics
-    /// If no token comes, or none is kept.
+    /// Panics if the rate or the burst is zero.
     #[must_use]
     pub fn new(per_second: u32, burst: u32) -> Self {
         assert!(per_second > 0 && burst > 0, "{per_second} tokens a second, {burst} at once");
@@ -24,13 +25,13 @@ impl TokenBucket {
         Self { interval, depth: interval * burst, full_at: Duration::ZERO }
     }
 
-    /// The time from which on there is a token.
+    /// Returns the earliest time at which a token is available.
     #[must_use]
     pub fn next_at(&self) -> Duration {
         (self.full_at + self.interval).saturating_sub(self.depth)
     }
 
-    /// Takes a token, or the next one in advance.
+    /// Consumes a token, borrowing the next one if the bucket is empty.
     pub fn take(&mut self, now: Duration) {
         self.full_at = self.full_at.max(now) + self.interval;
     }
@@ -45,7 +46,7 @@ impl TokenBucket {
 mod tests {
     use super::*;
 
-    /// Tokens of a second, each taken in the first millisecond that has one.
+    /// Counts the tokens consumed in one second by a caller that polls every millisecond.
     fn tokens_of_a_second(per_second: u32, burst: u32, from_ms: u64) -> u32 {
         let mut bucket = TokenBucket::new(per_second, burst);
         let mut count = 0;

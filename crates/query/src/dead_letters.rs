@@ -16,11 +16,12 @@ use super::queries::Queries;
 /// Size of one log read.
 const READ_BYTES: u64 = 256 << 10;
 const PAGE_MAX: usize = 1_000;
-/// Limit of events and details on a page; one dead letter may exceed the limit alone.
+/// The maximum size of the events and details on a page. A single dead letter may exceed it.
 const PAGE_BYTES_MAX: usize = 1 << 20;
-/// Reads for one page: 4 MiB of letters.
+/// The maximum number of reads per page, which scan 4 MiB in total.
 const READS_MAX: u32 = 16;
-/// Offsets that the first read of a page takes backwards. Halved down to one, they leave reads for a letter.
+/// The number of offsets in a page's first backward read. It is small enough to be halved down to one within the read
+/// limit.
 const BACKWARD_OFFSETS: u64 = 256;
 const BACKWARD_OFFSETS_MAX: u64 = 1 << 16;
 
@@ -31,13 +32,13 @@ pub struct DeadLetterQuery {
     pub subscription: Option<SubscriptionId>,
     pub filter: DeadLetterFilter,
     pub order: DeadLetterOrder,
-    /// 0 means the maximum of a page, 1000.
+    /// The page size. 0 selects the maximum, 1000.
     pub limit: usize,
-    /// Opaque, from the last page of the same query. Any other text means the beginning.
+    /// The opaque token from the previous page of the same query. An invalid token starts from the beginning.
     pub after: Option<String>,
 }
 
-/// Order of a list, by the time at which letters were written.
+/// The sort order of a list, by the time the dead letters were written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DeadLetterOrder {
     #[default]
@@ -47,20 +48,20 @@ pub enum DeadLetterOrder {
 
 #[derive(Clone, Debug)]
 pub struct DeadLetterPage {
-    /// About 1 MiB or one dead letter at most; perhaps none, though there are more.
+    /// At most about 1 MiB, or one larger dead letter. May be empty even if more pages follow.
     pub letters: Vec<DeadLetter>,
-    /// None at the end of the list.
+    /// The next page token, or `None` on the last page.
     pub next: Option<String>,
 }
 
-/// The beginning of a page: partition of the stream and offset in it. Newest first, the page ends below the offset.
+/// The partition and offset at which a page starts. When listing newest first, the offset is an exclusive upper bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Cursor {
     partition: u16,
     offset: Offset,
 }
 
-/// A page that is being made.
+/// A page under construction.
 struct PageBuilder {
     query: DeadLetterQuery,
     limit: usize,
@@ -110,10 +111,11 @@ impl Queries<'_> {
         partition.map(|partition| partition.withdrawals(subscription)).unwrap_or_default()
     }
 
-    /// One page of the account's dead letters. A page ends before a dead letter that cannot be decoded.
+    /// Returns one page of the account's dead letters. The page ends before any dead letter that cannot be decoded.
     ///
     /// # Errors
-    /// If a partition is not on this node or cannot be read, or the first dead letter of the page cannot be decoded.
+    /// Fails if a partition is not on this node or cannot be read, or if the page's first dead letter cannot be
+    /// decoded.
     pub async fn list_dead_letters(
         &self,
         account: AccountId,
@@ -156,7 +158,7 @@ impl PageBuilder {
         Self { query, limit, letters: Vec::new(), bytes: 0, reads: 0 }
     }
 
-    /// Takes letters up to the end of the partition. Answers where the next page begins, if this one ends before.
+    /// Reads forward to the end of the partition. Returns the start of the next page if this page ends earlier.
     async fn read_on(
         &mut self,
         partition: &Partition,
@@ -179,13 +181,13 @@ impl PageBuilder {
                     return Ok(Some(event.offset));
                 }
             }
-            // Advances by one offset at least, so that a chunk without events cannot stop the list.
+            // Advance by at least one offset, so that a chunk without events cannot stall the listing.
             offset = chunk.next.max(offset.plus(1));
         }
     }
 
-    /// As [`Self::read_on`], from `end` down to the start of the partition. The log is read forwards only: a range that is
-    /// larger than one read is halved, and one without letters is followed by a larger one.
+    /// Like [`Self::read_on`], but reads backward from `end`. The log only supports forward reads, so this halves a
+    /// range that does not fit in one read and widens the range after an empty one.
     async fn read_back(
         &mut self,
         partition: &Partition,
@@ -228,7 +230,7 @@ impl PageBuilder {
         self.reads <= READS_MAX
     }
 
-    /// Takes the letter if it is chosen and listed. Breaks if the letter is the first of the next page.
+    /// Adds the dead letter if it matches the query and is still listed. Breaks if it belongs on the next page.
     fn take(&mut self, partition: &Partition, event: &StoredEvent) -> Result<ControlFlow<()>, ReadError> {
         let mut letter = match DeadLetter::from_stored(partition, event) {
             Ok(letter) => letter,
@@ -247,7 +249,7 @@ impl PageBuilder {
             return Ok(ControlFlow::Break(()));
         }
         self.bytes = bytes;
-        // A copy: a slice would keep the whole chunk in memory for as long as the page.
+        // Copy the event, because a slice would keep the whole chunk in memory until the page is dropped.
         letter.event = Bytes::copy_from_slice(&letter.event);
         self.letters.push(letter);
         Ok(ControlFlow::Continue(()))

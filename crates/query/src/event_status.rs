@@ -1,4 +1,5 @@
-//! The outcome of one event for one subscription, from the replicated cursor: also of a delivery whose attempt was not kept.
+//! The delivery status of one event for one subscription. It comes from the replicated cursor, so it is available even
+//! if the attempt was not recorded.
 
 use fanfare_delivery::{DeadLetterError, DeadLetterKey, Filter};
 use fanfare_model::{Event, EventIdHash, PartitionId, Subscription};
@@ -8,7 +9,7 @@ use super::queries::Queries;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventStatus {
-    /// The event is not in the log, the subscription has changed since, or the event may be among those that expired.
+    /// The event is not in the log, predates a change to the subscription, or may have expired.
     Unknown,
     NotMatched,
     Pending,
@@ -39,7 +40,8 @@ impl Queries<'_> {
         for (publisher, index) in Vec::from_iter(places) {
             let partition = self.directory.recovered(PartitionId::events(index)).await?;
             let Some(event) = partition.find(publisher, id).await? else { continue };
-            // In this order: an event below an older frontier that a newer cursor lacks is settled.
+            // Read the frontier before the cursor. An event below the older frontier that is not pending in the newer
+            // cursor is settled.
             let frontier = partition.positions().borrow().frontier;
             let Some(attachment) = partition.attachment(subscription) else { break };
             let Some((counters, cursor)) = partition.progress(subscription) else { break };

@@ -20,15 +20,15 @@ pub enum State {
     /// The operator has paused the deliveries of the whole node.
     NodePaused,
     SinkDown,
-    /// The sink answers, and rejects all that it gets.
+    /// The sink responds but rejects every event.
     RejectsEverything,
-    /// The sink asks for a slower pace.
+    /// The sink is rate limiting requests.
     Throttled,
-    /// The subscription does not exist any more.
+    /// The subscription was deleted.
     Deleted,
 }
 
-/// Time for which the stats of a deleted subscription can be read. Partitions keep the counters a day longer.
+/// How long a deleted subscription's statistics stay available. Partitions keep the counters one day longer.
 const DELETED_MS: u64 = 7 * 24 * 3_600_000;
 
 /// Times of a subscription's deliveries.
@@ -36,17 +36,17 @@ const DELETED_MS: u64 = 7 * 24 * 3_600_000;
 pub struct Timestamps {
     /// When the oldest pending event was appended.
     pub oldest_pending: Option<Timestamp>,
-    /// Begin of the sink's outage, as this node has seen it.
+    /// When this node first observed the sink's current outage.
     pub failing_since: Option<Timestamp>,
-    /// The next probe of a sink that is not sent to; past if a probe may start at once.
+    /// When the unavailable sink is next probed. A past time means that a probe can start immediately.
     pub next_attempt: Option<Timestamp>,
-    /// Time at which the age of a pending event exceeds the retention.
+    /// When the first pending event will exceed the retention period.
     pub first_loss: Option<Timestamp>,
-    /// When the first partition took the deletion.
+    /// When the first partition applied the deletion.
     pub deleted: Option<Timestamp>,
 }
 
-/// The account of every matched event: `matched = delivered + dead_lettered + expired + cancelled + pending`.
+/// A subscription's statistics, where `matched = delivered + dead_lettered + expired + cancelled + pending`.
 #[derive(Clone, Debug, Default)]
 pub struct SubscriptionStats {
     pub matched: u64,
@@ -55,7 +55,7 @@ pub struct SubscriptionStats {
     pub expired: u64,
     pub cancelled: u64,
     pub pending: u64,
-    /// Settled otherwise than delivered, by the reason's name.
+    /// The number of events settled without being delivered, by reason.
     pub reasons: BTreeMap<&'static str, u64>,
     pub state: State,
     pub times: Timestamps,
@@ -117,12 +117,12 @@ impl SubscriptionStats {
         (self.state, self.times.failing_since, self.times.next_attempt) = (state, None, None);
     }
 
-    /// The deletion is so long ago that the stats are not shown any more.
+    /// Returns true if the subscription was deleted too long ago for its statistics to be shown.
     fn is_past(&self, now: Timestamp) -> bool {
         self.times.deleted.is_some_and(|deleted| now.millis_since(deleted) > DELETED_MS)
     }
 
-    /// Events that were pending when the subscription was deleted.
+    /// Returns the number of events that were pending when the subscription was deleted.
     #[must_use]
     pub fn cancelled_by_deletion(&self) -> u64 {
         self.reasons.get(Reason::Deleted.name()).copied().unwrap_or(0)
