@@ -1,4 +1,4 @@
-//! Numbers of the attempts to deliver to sinks of one kind.
+//! Delivery attempt metrics, per sink kind.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -9,7 +9,7 @@ use fanfare_metrics::Histogram;
 use fanfare_model::Timestamp;
 use fanfare_sinks::Outcome;
 
-/// Attempts to deliver to the sinks of one kind, since the start of the node.
+/// Metrics for all attempts to sinks of one kind since the node started.
 #[derive(Debug, Default)]
 pub struct AttemptMetrics {
     delivered: AtomicU64,
@@ -17,14 +17,14 @@ pub struct AttemptMetrics {
     throttled: AtomicU64,
     rejected: AtomicU64,
     sink_down: AtomicU64,
-    /// Time of each request.
+    /// Request durations.
     pub requests: Histogram,
     /// Time from the append of an event to its delivery. Redriven events are not included.
     pub latencies: Histogram,
 }
 
 impl AttemptMetrics {
-    /// Events that were attempted, by the name of the outcome.
+    /// Returns the number of attempted events, by outcome name.
     #[must_use]
     pub fn outcomes(&self) -> [(&'static str, u64); 5] {
         [

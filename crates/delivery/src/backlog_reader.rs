@@ -1,5 +1,5 @@
-//! Reads a subscription's matching events from the log: a range of offsets, single events again, or those of
-//! some keys. A read ends where there is no memory for the next event.
+//! Reads a subscription's matching events from the log: by offset range, individually, or by key. A read stops when the
+//! next event does not fit in the memory budget.
 
 use std::{ops::Range, sync::Arc};
 
@@ -16,9 +16,9 @@ use crate::{
     },
 };
 
-/// Size of one read for single events.
+/// The read size for reloading individual events.
 const RELOAD_BYTES: u64 = 64 << 10;
-/// One event needs no more than its own entry.
+/// The smallest read size, which returns a single log entry.
 const SINGLE_EVENT_BYTES: u64 = 1;
 
 /// Reads one partition for one subscription.
@@ -30,15 +30,15 @@ pub(crate) struct BacklogReader<'a> {
     pub(crate) memory: ReadMemory,
 }
 
-/// Events that a read found.
+/// The result of a range read.
 pub(crate) struct FoundEvents {
-    /// Ascending.
+    /// The events in offset order.
     pub(crate) events: Vec<BufferedEvent>,
     /// Every matching event from the start of the read to here is in `events`.
     pub(crate) end: Offset,
 }
 
-/// An event of the log, as the subscription sees it.
+/// A log event after the subscription's filter is applied.
 enum Seen {
     Buffered(BufferedEvent),
     Unmatched,
@@ -46,10 +46,10 @@ enum Seen {
 }
 
 impl BacklogReader<'_> {
-    /// Matching events of one chunk within the range.
+    /// Reads one chunk and returns its matching events within `range`.
     ///
     /// # Errors
-    /// If the log cannot be read at the start.
+    /// Fails if the log cannot be read at the start of the range.
     pub(crate) async fn read_range(&mut self, range: Range<Offset>) -> Result<FoundEvents, ReadError> {
         let account = self.accounts();
         let chunk = self.partition.read(range.start, account, self.chunk_bytes).await?;
@@ -75,13 +75,13 @@ impl BacklogReader<'_> {
         Ok(found)
     }
 
-    /// Looks for the events, which ascend, one after another. What is left out at the end is as it was.
+    /// Reloads `wanted`, which must be in offset order. Trailing events missing from the result stay unloaded.
     ///
     /// # Errors
-    /// If the log cannot be read at one of the offsets.
+    /// Fails if the log cannot be read at one of the offsets.
     pub(crate) async fn reload(&mut self, wanted: &[UnloadedEvent]) -> Result<Vec<ReloadedEvent>, ReadError> {
         let mut reloaded: Vec<ReloadedEvent> = Vec::with_capacity(wanted.len());
-        // Without memory, the read goes on only for the summaries.
+        // Once memory runs out, keep reading only to collect missing summaries.
         while let Some(first) = wanted.get(reloaded.len())
             && (first.summary.is_none() || !self.memory.is_short())
         {
@@ -108,8 +108,8 @@ impl BacklogReader<'_> {
         Ok(reloaded)
     }
 
-    /// The next matching events of several keys below `end`, about `bytes_max` of them in all, and the last error: a key
-    /// whose part of the log cannot be read keeps no other from its events.
+    /// Returns the next matching events of several keys below `end`, about `bytes_max` in total, and the last read
+    /// error. A read error for one key does not affect the others.
     pub(crate) async fn scan_keys(
         &mut self,
         scans: &[KeyScan],
@@ -153,7 +153,7 @@ impl BacklogReader<'_> {
         (scanned, last_error)
     }
 
-    /// The event at `offset`, for which there was no memory, if one is read in any case; waits for its turn.
+    /// Waits for memory and reads the event at `offset`, if this read must return at least one event.
     async fn single_event(&mut self, offset: Offset) -> Result<Option<BufferedEvent>, ReadError> {
         if !self.memory.wait_for_single_event().await {
             return Ok(None);
@@ -168,7 +168,8 @@ impl BacklogReader<'_> {
         })
     }
 
-    /// After an event that found no memory, none is loaded: those of the window that are in memory come before others.
+    /// Reloads one event. After one event does not fit, no later one is loaded, because a window's loaded events must
+    /// precede its unloaded ones.
     fn reload_event(&mut self, event: &StoredEvent) -> Reloaded {
         let left = Reloaded::Left(EventSummary { key: event.header.key, append_time: event.append_time });
         if self.memory.is_short() {
@@ -204,7 +205,7 @@ impl BacklogReader<'_> {
     }
 }
 
-/// The events of a chunk as the subscription delivers them.
+/// Applies the subscription's filter to the events of a chunk.
 fn events_of<'a>(
     chunk: &'a ReadChunk,
     filters: &'a FilterHistory,

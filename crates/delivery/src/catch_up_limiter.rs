@@ -1,13 +1,11 @@
-//! Limits the concurrent attempts of subscriptions that catch up, so that subscriptions at the end of the log do not
-//! wait for them.
+//! Limits the concurrency of subscriptions that are catching up, so that they do not delay live subscriptions.
 //!
-//! A subscription that catches up always has a next event at hand and would take all processor time. It measures the
-//! delay between yielding and running again, which is the delay of every task, and the limit of all subscriptions that
-//! catch up on this node follows that delay: additive increase, multiplicative decrease (AIMD).
+//! A subscription with a backlog always has another event ready and could use all the CPU. It therefore measures the
+//! scheduler delay, the time between yielding and running again. A node-wide limit adapts to that delay by additive
+//! increase, multiplicative decrease (AIMD).
 //!
-//! The delay does not tell the cause: an attempt that waits for a slow sink takes no processor time, and publishers may
-//! take all of it. So a limited subscription that makes too little progress gets a rising minimum of its own: see
-//! [`ProgressFloor`].
+//! The delay does not identify its cause: publishers may be using the CPU while the attempts only wait for a slow sink.
+//! A limited subscription that makes too little progress therefore gets its own rising minimum. See [`ProgressFloor`].
 
 use std::{
     sync::{
@@ -19,20 +17,20 @@ use std::{
 
 use tokio::time::Instant;
 
-/// A longer delay lowers the limit.
+/// A scheduler delay above this lowers the limit.
 const LAG_MAX: Duration = Duration::from_micros(500);
 /// The limit is counted in fractions of an attempt.
 const FRACTIONS: u32 = 16;
 const ATTEMPTS_MAX: u32 = 256;
-/// A limited subscription makes enough progress if it would reach the end of the log within this time. Events are
-/// retained for longer.
+/// A limited subscription is fast enough if it would catch up within this time, which is shorter than the retention
+/// period.
 const CATCH_UP_MAX_S: u64 = 3_600;
 /// Time between two measurements of progress.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// Upper bound of [`ProgressFloor::min_concurrency`].
 const MIN_CONCURRENCY_MAX: usize = 256;
 
-/// The node's limit of concurrent attempts of subscriptions that catch up.
+/// The node-wide limit on concurrent attempts by subscriptions that are catching up.
 #[derive(Debug)]
 pub(crate) struct CatchUpLimiter {
     /// In fractions of an attempt.
@@ -43,7 +41,7 @@ pub(crate) struct CatchUpLimiter {
 /// Counts as one running attempt until dropped.
 pub(crate) struct Permit(Arc<CatchUpLimiter>);
 
-/// The concurrency that one limited subscription has in any case, raised while it makes too little progress.
+/// The guaranteed concurrency of a limited subscription. It rises while the subscription makes too little progress.
 pub(crate) struct ProgressFloor {
     min_concurrency: usize,
     measured: Option<Progress>,
@@ -52,7 +50,7 @@ pub(crate) struct ProgressFloor {
 #[derive(Clone, Copy)]
 struct Progress {
     at: Instant,
-    /// Offsets up to the fan-out.
+    /// The distance to the fan-out, in offsets.
     remaining: u64,
 }
 
@@ -63,8 +61,8 @@ impl Default for CatchUpLimiter {
 }
 
 impl CatchUpLimiter {
-    /// True if a subscription with `running` attempts may start another one. Every subscription may have one, so that
-    /// none depends on being woken by another.
+    /// Returns true if a subscription with `running` attempts may start another. One attempt is always allowed, so that
+    /// no subscription depends on another to wake it.
     pub(crate) fn allows(&self, running: usize, floor: &ProgressFloor) -> bool {
         running < floor.min_concurrency
             || self.running.load(Ordering::Relaxed) < self.limit.load(Ordering::Relaxed) / FRACTIONS
@@ -83,7 +81,7 @@ impl CatchUpLimiter {
         } else {
             (limit + (FRACTIONS * FRACTIONS / limit).max(1)).min(ATTEMPTS_MAX * FRACTIONS)
         };
-        // A racing update may be lost. Samples are frequent and the limit is a heuristic, so that a compare-and-swap
+        // A concurrent update may be lost. Samples are frequent and the limit is a heuristic, so a compare-and-swap
         // loop is not worth its cost.
         self.limit.store(next, Ordering::Relaxed);
     }
@@ -146,8 +144,8 @@ mod tests {
         drop(permits);
     }
 
-    /// Remaining offsets and minimum concurrency of a subscription after an hour of long lags, with attempts of 100 ms
-    /// each and `inflow` new events in that time.
+    /// Simulates an hour of high scheduler delay, with 100 ms attempts and `inflow` new events per 100 ms. Returns the
+    /// remaining offsets and the minimum concurrency.
     fn after_an_hour(mut remaining: u64, inflow: u64) -> (u64, usize) {
         let (limiter, start) = (lowered_limiter(), Instant::now());
         let mut floor = ProgressFloor::default();

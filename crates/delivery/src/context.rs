@@ -1,4 +1,4 @@
-//! State that all partitions of this node share for their deliveries.
+//! Delivery state shared by all partitions on this node.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -21,15 +21,15 @@ pub(crate) struct DeliveryContext {
     pub(crate) sinks: SinkPool,
     pub(crate) limits: SharedLimits,
     pub(crate) schemas: Arc<SchemaCache>,
-    /// Wakes the leaders of dead letters.
+    /// Wakes the leaders of the dead-letter partitions.
     pub(crate) redrive_started: Notify,
     pub(crate) options: Arc<DeliveryOptions>,
     pub(crate) intervals: Intervals,
     /// Seed of the jitter.
     pub(crate) seed: u64,
-    /// Origin of the monotonic milliseconds, one for all partitions, as they share the circuit breakers.
+    /// The origin of the monotonic clock. All partitions use the same one because they share circuit breakers.
     pub(crate) started: Instant,
-    /// No new attempts; `drain_until` is set before.
+    /// Cancelled to stop new attempts, after `drain_until` is set.
     pub(crate) draining: CancellationToken,
     pub(crate) drain_until: OnceLock<Instant>,
 }
@@ -41,14 +41,14 @@ pub(crate) struct SharedLimits {
     pub(crate) sinks: SinkAdmission,
 }
 
-/// How often what is not driven by events is looked at.
+/// Intervals and timeouts for periodic work.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Intervals {
     /// Interval between checks of retention.
     pub(crate) retention_check_ms: u64,
-    /// Least time between two small trims.
+    /// The minimum time between two small trims.
     pub(crate) trim_interval_ms: u64,
-    /// How long a change of a subscription may take.
+    /// How long to wait for a subscription change to be confirmed.
     pub(crate) reconcile_timeout_ms: u64,
 }
 

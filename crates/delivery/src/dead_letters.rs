@@ -1,4 +1,4 @@
-//! The stream `dead-letters`: events that subscriptions could not deliver, with the reason.
+//! The `dead-letters` stream, which stores undeliverable events and the reason each one failed.
 
 mod page;
 mod record;

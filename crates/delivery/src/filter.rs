@@ -1,8 +1,8 @@
-//! Filters of subscriptions: the event types that a subscription receives, and the schema version of each.
+//! Subscription filters: the event types that a subscription receives, and the schema version of each.
 //!
-//! A filter is replicated as a [`FilterRecord`] with the attachment of a subscription. An event is matched by the
-//! filter that was attached when the event was published; [`FilterHistory`] holds the filters that are still needed.
-//! The [`FilterIndex`] finds the matching subscriptions of an event for the fan-out.
+//! A filter is replicated as a [`FilterRecord`] in the subscription's attachment. Each event is matched against the
+//! filter that was attached when it was published, and [`FilterHistory`] keeps the filters that are still needed. The
+//! fan-out uses [`FilterIndex`] to find the subscriptions that match an event.
 
 mod history;
 mod index;
@@ -23,10 +23,10 @@ pub use self::{
 };
 pub(crate) use self::{history::FilterHistory, record::FilterRecord};
 
-/// The event types that one filter matches, ready for matching.
+/// A compiled filter.
 #[derive(Clone, Debug, Default)]
 pub struct Filter {
-    /// Ascending by name.
+    /// Sorted by name.
     types: Box<[FilteredType]>,
     /// Longest first. Each ends with '.' or is empty.
     prefixes: Box<[Box<str>]>,
@@ -38,7 +38,7 @@ struct FilteredType {
     pin: Option<Arc<SchemaPin>>,
 }
 
-/// A part of a filter: one event type, or all types below a prefix.
+/// One filter pattern: an exact event type or a type prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TypePattern {
     Exact(Box<str>),
@@ -47,7 +47,7 @@ pub(crate) enum TypePattern {
 }
 
 impl Filter {
-    /// A filter of exact event types, without pinned schemas.
+    /// Creates a filter for exact event types, without pinned schemas.
     #[must_use]
     pub fn of_types<'a>(event_types: impl IntoIterator<Item = &'a str>) -> Self {
         let record: FilterRecord =
@@ -55,7 +55,7 @@ impl Filter {
         Self::without_pins(&record)
     }
 
-    /// A filter of all event types below a prefix, which ends with '.' or is empty.
+    /// Creates a filter for all event types under a prefix, which must be empty or end with '.'.
     #[must_use]
     pub fn of_prefix(prefix: &str) -> Self {
         Self { types: [].into(), prefixes: [prefix.into()].into() }
@@ -78,8 +78,7 @@ impl Filter {
         Self::from_record(record, |_, _| None)
     }
 
-    /// The filter of `record`, with its pinned schema versions looked up in `account`. A version that the account does
-    /// not have is not pinned.
+    /// Compiles `record`, looking up its pinned schema versions in `account`. Pins of unknown versions are ignored.
     pub(crate) fn new(
         record: &FilterRecord,
         subscription: &Subscription,
@@ -89,7 +88,7 @@ impl Filter {
         Self::from_record(record, |event_type, version| {
             let (schema_id, document) = pinned_document(account, event_type, version)?;
             let mut pin = SchemaPin::new(schema_id, version, document.clone(), cache.clone());
-            // Before its last change, the type may have had no schema, and its events any `dataschema`.
+            // Before its last update, the type may have had no schema, so its events could carry any `dataschema`.
             let changed = account.event_type(event_type)?.updated;
             pin.validated_after = (!subscription.includes_subaccounts).then_some(changed);
             Some(Arc::new(pin))
@@ -106,8 +105,8 @@ impl Filter {
         Self { types: types.collect(), prefixes }
     }
 
-    /// Some if the filter matches the event type, with the pinned schema if there is one. An exact type goes before
-    /// prefixes.
+    /// Returns `Some` if the filter matches the event type, with the pinned schema if there is one. Exact types take
+    /// precedence over prefixes.
     pub(crate) fn match_type(&self, event_type: &str) -> Option<Option<&Arc<SchemaPin>>> {
         if let Ok(index) = self.types.binary_search_by(|listed| (*listed.name).cmp(event_type)) {
             return Some(self.types[index].pin.as_ref());
@@ -115,14 +114,14 @@ impl Filter {
         self.prefixes.iter().any(|prefix| has_prefix(event_type, prefix)).then_some(None)
     }
 
-    /// Each pattern with its pinned schema, exact types first.
+    /// Returns each pattern with its pinned schema, exact types first.
     pub(crate) fn patterns(&self) -> impl Iterator<Item = (TypePattern, Option<&Arc<SchemaPin>>)> {
         let exact = self.types.iter();
         let exact = exact.map(|listed| (TypePattern::Exact(listed.name.clone()), listed.pin.as_ref()));
         exact.chain(self.prefixes.iter().map(|prefix| (TypePattern::Prefix(prefix.clone()), None)))
     }
 
-    /// True if the pins of this filter are those that [`Self::new`] would find for `record` in `account`.
+    /// Returns true if [`Self::new`] would resolve the same pins for `record` in `account`.
     fn has_pins_of(&self, record: &FilterRecord, account: &AccountView) -> bool {
         self.types.iter().zip(record.types()).all(|(listed, (name, version))| {
             let pinned = version.and_then(|version| pinned_document(account, name, version));
@@ -136,7 +135,7 @@ impl Filter {
 }
 
 impl TypePattern {
-    /// True if this pattern decides where both match: exact types go before prefixes, longer prefixes before shorter.
+    /// Returns true if this pattern takes precedence. Exact types beat prefixes, and longer prefixes beat shorter ones.
     fn is_more_specific_than(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Exact(_), Self::Prefix(_)) => true,
@@ -145,7 +144,7 @@ impl TypePattern {
         }
     }
 
-    /// True if the pattern matches `event_type`.
+    /// Returns true if the pattern matches `event_type`.
     fn matches(&self, event_type: &str) -> bool {
         match self {
             Self::Exact(name) => **name == *event_type,
@@ -154,7 +153,7 @@ impl TypePattern {
     }
 }
 
-/// Id of the event type's schema and the document of one of its versions.
+/// Returns the id of the event type's schema and the document for one of its versions.
 fn pinned_document<'a>(
     account: &'a AccountView,
     event_type: &str,

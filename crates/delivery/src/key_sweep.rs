@@ -1,7 +1,7 @@
-//! One pass over the log that looks for the next events of many keys. Pure: says where to read, and takes what was read.
+//! A single pass over the log that finds the next events of many keys. The caller performs the reads.
 //!
-//! A key takes part from its own offset on and is done with its first events: those of one chunk, a few at most. Where
-//! no key takes part, the pass skips the log.
+//! A key becomes active at its own offset and finishes once a chunk has yielded a few of its events. The pass skips
+//! ranges in which no key is active.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -12,29 +12,29 @@ use crate::subscription::{
     event::{KeyScan, ScannedKey},
 };
 
-/// Limits of the events found of one key.
+/// Per-key limits on the events collected.
 const KEY_EVENTS_MAX: usize = 64;
 const KEY_BYTES_MAX: usize = 256 << 10;
-/// Chunks that one pass may read before other work of the subscription gets its turn.
+/// The number of chunks that a pass may read before it yields to the subscription's other work.
 const CHUNKS_MAX: u64 = 64;
-/// Size of a read for single events of several keys.
+/// The read size when several keys each need a single event.
 const SINGLE_EVENTS_BYTES: u64 = 64 << 10;
 
 pub(crate) struct KeySweep {
-    /// In the order of the pass: ascending by offset, but that the oldest may follow the newest.
+    /// The keys in pass order: ascending by offset, possibly wrapping around from the newest to the oldest.
     keys: Vec<SweptKey>,
     by_key: BTreeMap<KeyHash, usize>,
-    /// Keys that take part now.
+    /// The indexes of the active keys.
     active: Vec<usize>,
-    /// First key that took no part yet.
+    /// The first key that has not been active yet.
     next: usize,
     position: Offset,
-    /// Exclusive end of the chunk that is taken.
+    /// The exclusive end of the current chunk.
     chunk_end: Offset,
     chunk_bytes: u64,
     /// Bytes that may still be read.
     reads_left: u64,
-    /// Bytes of events that may still be found.
+    /// The remaining byte budget for collected events.
     room: usize,
 }
 
@@ -47,7 +47,7 @@ struct SweptKey {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SweepPhase {
-    /// The pass has not come to the key.
+    /// The pass has not reached the key.
     Ahead,
     Active,
     Done,
@@ -61,7 +61,7 @@ pub(crate) struct SweepRead {
 }
 
 impl KeySweep {
-    /// A pass up to `end` that finds about `bytes_max` of events, in reads of `chunk_bytes` at most.
+    /// Creates a pass up to `end` that collects about `bytes_max` of events in reads of at most `chunk_bytes`.
     pub(crate) fn new(scans: &[KeyScan], end: Offset, bytes_max: usize, chunk_bytes: u64) -> Self {
         let swept = |scan: &KeyScan| {
             let KeyScan { key, from, first_only } = *scan;
@@ -82,7 +82,7 @@ impl KeySweep {
         }
     }
 
-    /// The next read; None when the pass has ended.
+    /// Returns the next read, or `None` if the pass is complete.
     pub(crate) fn next_read(&mut self) -> Option<SweepRead> {
         if self.active.is_empty() {
             self.position = self.keys.get(self.next)?.range.start;
@@ -95,14 +95,14 @@ impl KeySweep {
         let bytes = match (reads_on, self.next < self.keys.len()) {
             (true, _) => self.chunk_bytes,
             (false, true) => SINGLE_EVENTS_BYTES.min(self.chunk_bytes),
-            // One event needs no more than its own entry.
+            // The smallest read returns a single log entry.
             (false, false) => 1,
         };
         self.reads_left = self.reads_left.saturating_sub(bytes.max(SINGLE_EVENTS_BYTES));
         Some(SweepRead { from: self.position, bytes })
     }
 
-    /// The read was done up to `end`; its events follow, ascending.
+    /// Starts a chunk that ends at `end`. Its events must follow in offset order.
     pub(crate) fn begin_chunk(&mut self, end: Offset) {
         self.chunk_end = end.max(self.position.plus(1));
         while let Some(next) = self.keys.get(self.next)
@@ -112,12 +112,12 @@ impl KeySweep {
         }
     }
 
-    /// An event of the key at the offset is worth [`Self::take`].
+    /// Returns true if the key's event at `offset` should be passed to [`Self::take`].
     pub(crate) fn wants(&self, key: KeyHash, offset: Offset) -> bool {
         self.room > 0 && self.by_key.get(&key).is_some_and(|&index| self.keys[index].wants(offset))
     }
 
-    /// Takes a matching event that is wanted.
+    /// Collects a matching event for which [`Self::wants`] returned true.
     pub(crate) fn take(&mut self, event: BufferedEvent) {
         let Some(&index) = self.by_key.get(&event.key) else { return };
         let key = &mut self.keys[index];
@@ -132,18 +132,18 @@ impl KeySweep {
         events.push(event);
         self.room = self.room.saturating_sub(size_bytes.max(1));
         if self.room == 0 {
-            // Nothing after this event was looked at.
+            // Nothing after this event has been examined.
             self.chunk_end = offset.plus(1);
         }
     }
 
-    /// There is no memory for the wanted event at `offset`: the pass ends before it.
+    /// Ends the pass before `offset`, because there is no memory for that event.
     pub(crate) fn stop_before(&mut self, offset: Offset) {
         self.room = 0;
         self.chunk_end = offset;
     }
 
-    /// All events of the chunk were offered.
+    /// Finishes the chunk after all its events were offered.
     pub(crate) fn end_chunk(&mut self) {
         let end = self.chunk_end;
         for &index in &self.active {
@@ -160,7 +160,7 @@ impl KeySweep {
         self.position = end;
     }
 
-    /// The read failed: the keys that take part did not get on.
+    /// Records a failed read. The active keys make no progress.
     pub(crate) fn fail(&mut self) {
         for index in std::mem::take(&mut self.active) {
             let key = &mut self.keys[index];

@@ -1,7 +1,7 @@
-//! Leads one partition: created when leadership begins, cancelled when leadership is lost.
+//! The delivery leader for one partition. It is created when this node gains leadership and cancelled when it loses it.
 //!
-//! One loop owns the subscriptions, the fan-out and the commands to the partition, one command at a time: progress,
-//! attachments and trims can never overtake each other.
+//! A single loop owns the subscriptions and the fan-out. It sends one command at a time to the partition, so progress,
+//! attachments and trims are never reordered.
 
 mod context;
 mod progress_queue;
@@ -47,7 +47,7 @@ use crate::{
     subscription::{Subscription, state::SubscriptionState},
 };
 
-/// A frontier that moved over no matched event is replicated after this.
+/// How long to wait before replicating a frontier that has passed no matched event.
 const FRONTIER_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct PartitionLeader {
@@ -55,11 +55,11 @@ pub(crate) struct PartitionLeader {
     slot: Arc<PartitionSlot>,
     term: u64,
     index: FilterIndex<Arc<Subscription>>,
-    /// The catalog as far as it was taken into account here.
+    /// The last catalog view that was processed.
     seen: Arc<View>,
-    /// The newest revision of the catalog that anything was attached under.
+    /// The highest catalog revision of any attachment.
     newest_attached: u64,
-    /// The catalog has not been as new as that yet: nothing can be matched.
+    /// Whether the catalog is still older than `newest_attached`. Nothing can be matched until it catches up.
     awaits_catalog: bool,
     positions: watch::Receiver<Positions>,
     catalog: watch::Receiver<Arc<View>>,
@@ -71,21 +71,21 @@ pub(crate) struct PartitionLeader {
 
 type PendingRead = Pin<Box<dyn Future<Output = FollowedRead> + Send>>;
 
-/// Commands on their way to the partition's state machine.
+/// The state of commands proposed to the partition's state machine.
 struct ProposalPipeline {
     running: Option<Pin<Box<dyn Future<Output = Finished> + Send>>>,
     changes: VecDeque<Change>,
-    /// Attachments change, or are about to: the fan-out waits.
+    /// Whether attachments are changing or about to change, which pauses the fan-out.
     reconciling: bool,
-    /// All that was matched is replicated, or about to be: an advance was begun since the fan-out waits.
+    /// Whether an advance has started since the fan-out paused, so that all matches are or will be replicated.
     caught_up: bool,
-    /// As replicated.
+    /// The replicated frontier.
     frontier: Offset,
     /// Upper bound of the bytes that newly matched subscriptions add to the next advance.
     matched_bytes: usize,
-    /// When progress that is not replicated began to wait.
+    /// When the oldest unreplicated progress was made.
     waiting_since: Option<Instant>,
-    /// Subscriptions whose change failed, with the time of the next try. Others do not wait for it.
+    /// The retry times of subscriptions whose change failed. They do not block other changes.
     postponed: BTreeMap<SubscriptionId, Instant>,
 }
 
@@ -95,18 +95,17 @@ enum Finished {
     Trimmed(Result<Offset, CommandError>),
 }
 
-/// Why a leader exit.
+/// The reason a leader exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
     Cancelled,
     Drained,
-    /// Something failed that a new start from the replicated state cures, or waits out.
+    /// An error occurred, and the leader must restart from the replicated state.
     Failed,
 }
 
 impl PartitionLeader {
-    /// # Errors
-    /// If what is attached cannot be understood.
+    /// Creates a leader from the replicated state. Fails if an attachment cannot be decoded.
     pub(crate) fn new(
         delivery: Arc<DeliveryContext>,
         slot: Arc<PartitionSlot>,
@@ -148,7 +147,7 @@ impl PartitionLeader {
         self.slot.set_leader(self.context.clone());
         let exit = self.drive().await;
         if exit == Exit::Failed {
-            // Before the slot is free: the next leader of this term starts from the state that the command leaves.
+            // Finish before releasing the slot. The next leader in this term must see the command's effect.
             self.pipeline.end(&self.context.cancel).await;
         }
         self.slot.remove_leader();
@@ -186,7 +185,7 @@ impl PartitionLeader {
                     match &found.chunk {
                         Ok(chunk) => {
                             self.fan_out(&found, chunk);
-                            // The next chunk may be at hand already, and others want to run, too.
+                            // The next chunk may be ready immediately, so let other tasks run.
                             yield_now().await;
                         }
                         Err(error) => {
@@ -233,7 +232,7 @@ impl PartitionLeader {
             return;
         }
         let changes = !self.draining && self.pipeline.has_due_changes(Instant::now());
-        // An attachment takes effect at an offset that the fan-out must not have passed when it learns of it.
+        // An attachment takes effect at an offset that the fan-out must not pass before it sees the attachment.
         self.pipeline.reconciling = changes;
         self.pipeline.caught_up &= changes;
         let due = self.advance_is_due();
@@ -259,7 +258,7 @@ impl PartitionLeader {
         }
     }
 
-    /// When to look again if nothing happens.
+    /// Returns the time of the next timer-driven wakeup.
     fn wake_at(&self) -> Option<Instant> {
         let drain_until = self.context.delivery.drain_until.get().copied().filter(|_| self.draining);
         let idle = self.pipeline.running.is_none();
@@ -277,7 +276,7 @@ impl PartitionLeader {
         }
     }
 
-    /// Nothing is under way and all progress is replicated, or it takes too long.
+    /// Returns true if nothing is in flight and all progress is replicated, or if the drain deadline has passed.
     fn is_drained(&self) -> bool {
         let late = self.context.delivery.drain_until.get().is_none_or(|until| *until <= Instant::now());
         let idle = self.pipeline.running.is_none()
@@ -328,7 +327,7 @@ impl ProposalPipeline {
         }
     }
 
-    /// True if a change need not wait; forgets what was postponed until `now`.
+    /// Returns true if a change is ready to be proposed. Clears postponements that expired by `now`.
     fn has_due_changes(&mut self, now: Instant) -> bool {
         self.postponed.retain(|_, at| *at > now);
         self.due_changes().next().is_some()
@@ -338,7 +337,7 @@ impl ProposalPipeline {
         self.changes.iter().filter(|change| !self.postponed.contains_key(&change.subscription()))
     }
 
-    /// The first due changes, `count` at most.
+    /// Removes and returns up to `count` due changes.
     fn take_due_changes(&mut self, count: usize) -> Vec<Change> {
         let Self { changes, postponed, .. } = self;
         let mut due = Vec::new();
@@ -368,8 +367,8 @@ impl ProposalPipeline {
         );
     }
 
-    /// Waits for the command under way, whatever becomes of it: the next leader of the same term must not read the
-    /// state before it is applied, and repeat what it did.
+    /// Waits for the in-flight command, ignoring its result. Otherwise the next leader in the same term could read the
+    /// state before the command is applied and repeat it.
     async fn end(&mut self, cancel: &CancellationToken) {
         if let Some(command) = self.running.take() {
             cancel.run_until_cancelled(command).await;
@@ -377,7 +376,7 @@ impl ProposalPipeline {
     }
 }
 
-/// The future's outcome; never, if there is none.
+/// Waits for the future's output. Never completes if there is no future.
 async fn poll<T>(future: &mut Option<Pin<Box<dyn Future<Output = T> + Send>>>) -> T {
     match future {
         Some(future) => future.await,

@@ -1,4 +1,4 @@
-//! Waits for the begin and the end of this node's leadership of a partition.
+//! Waits for this node to gain or lose leadership of a partition.
 
 use fanfare_partition::Role;
 use tokio::sync::watch;
@@ -6,7 +6,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::DeliveryContext;
 
-/// The term in which this node leads. None if delivery drains, `cancel` says so, or the partition has stopped.
+/// Waits until this node is the leader and returns the term. Returns `None` if delivery is draining, `cancel` is
+/// triggered or the partition stops.
 pub(crate) async fn gained(
     role: &mut watch::Receiver<Role>,
     context: &DeliveryContext,
@@ -28,9 +29,9 @@ pub(crate) async fn gained(
     }
 }
 
-/// Ends when this node no longer leads in `term`, or the partition has stopped.
+/// Waits until this node no longer leads in `term` or the partition stops.
 pub(crate) async fn lost(role: &mut watch::Receiver<Role>, term: u64) {
-    // A leader whose lease has expired pauses; it is the same one when a quorum answers again.
+    // A leader whose lease expires only pauses. It resumes when a quorum responds again.
     let changed = role.wait_for(|role| role.elected_term() != Some(term)).await;
     drop(changed);
 }

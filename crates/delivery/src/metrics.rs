@@ -1,4 +1,4 @@
-//! Numbers of deliveries for an operator, gathered when somebody asks.
+//! Delivery metrics, collected on demand.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -15,11 +15,11 @@ use crate::{
 pub struct SubscriptionBacklog {
     /// Matched events that are not settled.
     pub pending: u64,
-    /// Age of the oldest of them, as far as known without reading.
+    /// The age of the oldest pending event, if available without reading the log.
     pub oldest_age: Duration,
-    /// Events that have become dead letters, over the life of the subscription.
+    /// The total number of events dead-lettered over the subscription's lifetime.
     pub dead_lettered: u64,
-    /// Events that count as pending and that the subscription does not have: always 0, or events were forgotten.
+    /// Events counted as pending that the subscription is not tracking. A nonzero value means that events were lost.
     pub unaccounted: u64,
 }
 
@@ -39,7 +39,7 @@ impl SubscriptionBacklog {
         }
     }
 
-    /// Both together.
+    /// Combines two backlogs.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -51,10 +51,10 @@ impl SubscriptionBacklog {
     }
 }
 
-/// Numbers of all deliveries of this node at one moment.
+/// A snapshot of this node's delivery metrics.
 #[derive(Debug, Default)]
 pub struct DeliveryMetrics {
-    /// By the name of the kind of sink; one without sinks since the start has none.
+    /// Attempt metrics by sink kind. Kinds that have not been used since startup are omitted.
     pub attempts: BTreeMap<String, Arc<AttemptMetrics>>,
     /// Subscriptions that are attached to a partition that this node leads.
     pub subscriptions: BTreeMap<SubscriptionId, SubscriptionBacklog>,

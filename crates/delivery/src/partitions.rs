@@ -1,4 +1,4 @@
-//! The partitions of this node: one task for each, started and stopped as the directory says.
+//! Runs one task per local partition, starting and stopping tasks as the directory changes.
 //!
 //! The task of an `events` partition delivers its events and grants sink leases whenever this node is the leader. The task of a
 //! `dead-letters` partition runs its redrives. Partitions of other streams have no task.
@@ -21,18 +21,18 @@ use crate::{
     leadership, redrive, sink_lease,
 };
 
-/// Pause before a leader that failed starts again, doubled up to the most.
+/// The initial delay before restarting a failed leader. It doubles up to the maximum.
 const RESTART: Duration = Duration::from_millis(100);
 pub(crate) const RESTART_MAX: Duration = Duration::from_secs(5);
 
-/// The slots of the partitions of `events` on this node.
+/// The slots of this node's `events` partitions.
 pub(crate) type Slots = BTreeMap<PartitionId, Arc<PartitionSlot>>;
 
 /// Owns the tasks of this node's partitions.
 pub(crate) struct PartitionTasks {
     context: Arc<DeliveryContext>,
     slots: watch::Sender<Arc<Slots>>,
-    /// Also tasks that were stopped and have not ended.
+    /// Includes tasks that were stopped but have not exited yet.
     running: BTreeMap<PartitionId, PartitionTask>,
     tasks: TaskTracker,
     cancel: CancellationToken,
@@ -68,7 +68,7 @@ impl PartitionTasks {
         }
     }
 
-    /// Stops the tasks of partitions that are not on this node any more, and starts those of new ones.
+    /// Stops the tasks of partitions that have left this node and starts tasks for new ones.
     pub(crate) fn follow(&mut self, locations: &Locations) {
         let mut slots = Slots::clone(&self.slots.borrow());
         self.running.retain(|id, running| {
@@ -99,8 +99,8 @@ impl PartitionTasks {
         self.slots.send_replace(Arc::new(slots));
     }
 
-    /// `earlier` is the task of another replica of the partition, which ends first: two leaders at once would deliver
-    /// the events of a key out of order.
+    /// Starts a partition's task once `earlier`, the task of its previous replica, has exited. Two concurrent leaders
+    /// would deliver a key's events out of order.
     fn start(
         &self,
         partition: &Partition,
@@ -113,7 +113,7 @@ impl PartitionTasks {
             (self.context.clone(), slot.clone(), partition.clone(), stop.clone());
         let task = self.tasks.spawn(async move {
             if let Some(earlier) = earlier {
-                // A task that panicked has ended, too.
+                // A panic also means that the task has exited.
                 drop(earlier.await);
             }
             match led {

@@ -1,20 +1,20 @@
-//! Consecutive letters of the stream, for a redrive.
+//! A page of dead letters read for a redrive.
 
 use fanfare_model::{KeyHash, Offset};
 
 use super::DeadLetter;
 
-/// A letter of the stream.
+/// A dead letter and its position in the stream.
 pub(crate) struct StoredLetter {
-    /// In the stream of dead letters.
+    /// The offset in the dead-letter partition.
     pub(crate) offset: Offset,
     pub(crate) key: KeyHash,
     pub(crate) letter: DeadLetter,
 }
 
-/// Consecutive chosen letters.
+/// Consecutive dead letters that match a redrive's filter.
 pub(crate) struct LetterPage {
     pub(crate) letters: Vec<StoredLetter>,
-    /// Every chosen letter from the start of the read to here is in `letters`.
+    /// The offset at which the next page starts.
     pub(crate) next: Offset,
 }

@@ -1,4 +1,4 @@
-//! A dead letter: its key and its stored form.
+//! The dead letter key and storage format.
 //!
 //! ```text
 //! magic "FFDL" | version u8 = 2 | subscription 16 | epoch u64 | partition u16 | offset u64 | append_time u64
@@ -19,24 +19,24 @@ const DETAIL_BYTES_MAX: usize = 1024;
 /// An event that a subscription could not deliver, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetter {
-    /// 32 hex digits; the same for every repeat of the same dead letter.
+    /// 32 hex digits. Writing the same dead letter again yields the same id.
     pub id: String,
     pub subscription: SubscriptionId,
-    /// As in the API and in metrics, e.g. schema_version.
+    /// The reason's name in the API and in metrics, such as `schema_version`.
     pub reason: &'static str,
-    /// As stored.
+    /// The reason as stored.
     pub(crate) settled_as: Reason,
-    /// For people: the failing JSON pointer, or the sink's last answer.
+    /// A human-readable explanation: the failing JSON pointer or the sink's last response.
     pub detail: String,
     pub attempts: u32,
-    /// Time of the decision that the event is not delivered.
+    /// When the event was dead-lettered.
     pub time: Timestamp,
     /// The partition of the stream `events` that stored the event.
     pub partition: u16,
     /// The event's offset in `partition`.
     pub offset: Offset,
     pub append_time: Timestamp,
-    /// The producer's bytes.
+    /// The event as published.
     pub event: Bytes,
 }
 
@@ -64,12 +64,12 @@ pub(crate) struct DeadLetterRecord<'a> {
     pub(crate) time: Timestamp,
     pub(crate) attempts: u32,
     pub(crate) reason: Reason,
-    /// Cut to 1 KiB.
+    /// Truncated to 1 KiB.
     pub(crate) detail: &'a str,
     pub(crate) event: &'a [u8],
 }
 
-/// The reason that stored bytes are no dead letter that this program can read.
+/// An error decoding a stored dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 enum DecodeError {
     #[error("the dead letter has version {0}, this program reads version {VERSION}")]
@@ -114,10 +114,10 @@ impl DeadLetter {
         })
     }
 
-    /// The event of the result shares the memory of `bytes`.
+    /// Decodes a dead letter. The returned event shares memory with `bytes`.
     ///
     /// # Errors
-    /// If the bytes are malformed, or of a version or with a reason that this program does not know.
+    /// Fails if the bytes are malformed or have an unsupported version or reason.
     fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes, "dead letter");
         if reader.array()? != *MAGIC {

@@ -1,4 +1,4 @@
-//! The stream `dead-letters`: written before an event is settled as dead-lettered, read back for people.
+//! Access to the `dead-letters` stream. A dead letter is written before its event is settled as dead-lettered.
 
 use std::ops::Range;
 
@@ -13,10 +13,10 @@ use super::{DeadLetter, DeadLetterKey, DeadLetterRecord, LetterPage, StoredLette
 
 /// Size of one log read for a redrive.
 const READ_BYTES: u64 = 256 << 10;
-/// Letters of a redrive that are in memory at once: as many may come again after a crash.
+/// The maximum number of dead letters that a redrive holds in memory. This bounds its duplicates after a crash.
 const REDRIVE_PAGE_MAX: usize = 64;
 
-/// Reason why dead letters cannot be read.
+/// An error reading dead letters.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum DeadLetterError {
     #[error(transparent)]
@@ -25,7 +25,7 @@ pub enum DeadLetterError {
     Read(#[from] ReadError),
 }
 
-/// Writes and reads dead letters. All dead letters of an account go to one partition, so that they have an order.
+/// Writes and reads dead letters. An account's dead letters all go to one partition, which keeps them ordered.
 pub struct DeadLetterStream {
     directory: Directory,
 }
@@ -35,11 +35,11 @@ impl DeadLetterStream {
         Self { directory }
     }
 
-    /// Returns when the dead letter is committed. A repeat of a committed one succeeds and changes nothing.
+    /// Appends a dead letter and waits for it to commit. This is idempotent.
     ///
     /// # Errors
-    /// If the append failed. [`AppendError::OverQuota`] says that the account's dead letters, or all, are at their
-    /// limit.
+    /// Returns [`AppendError::OverQuota`] if the account or the whole stream is at its limit, or another error if the
+    /// append fails.
     pub(crate) async fn append(
         &self,
         account: AccountId,
@@ -48,14 +48,15 @@ impl DeadLetterStream {
     ) -> Result<(), AppendError> {
         let mut batch = RecordBatchBuilder::new(account, 0);
         batch.push(&record.encode(), record.key.id(), event_key);
-        // A repeat with another time or detail resolves as a conflict; the first dead letter stays.
+        // A retry with a different time or detail is reported as a conflict, and the first dead letter is kept.
         self.directory.append(self.partition_of(account), batch.finish()).await.map(drop)
     }
 
-    /// The reason of the dead letter, if it is committed. None also of a partition on another node, or a damaged one.
+    /// Returns the dead letter's reason if it is committed. Also returns `None` if the partition is damaged or on
+    /// another node.
     ///
     /// # Errors
-    /// If the stream cannot be read at present.
+    /// Fails if the stream is temporarily unreadable.
     pub async fn reason_of(
         &self,
         account: AccountId,
@@ -75,11 +76,11 @@ impl DeadLetterStream {
             .map(|letter| letter.settled_as))
     }
 
-    /// Letters of a redrive within `range` that are listed and that `takes` chooses. A letter that cannot be decoded is
-    /// passed over: it stays.
+    /// Returns the listed dead letters within `range` that `takes` selects. Undecodable ones are skipped and stay in
+    /// the queue.
     ///
     /// # Errors
-    /// If the partition cannot be read.
+    /// Fails if the partition cannot be read.
     pub(crate) async fn page(
         &self,
         partition: &Partition,

@@ -1,4 +1,4 @@
-//! The filters of one subscription, each for the offsets at which it was attached.
+//! A subscription's filters, each with the offset range in which it applies.
 
 use std::{ops::Range, sync::Arc};
 
@@ -9,20 +9,23 @@ use fanfare_partition::{AttachedFilter, Attachment};
 
 use super::{Filter, FilterRecord, FilterRecordError};
 
-/// Maximum of filters that are kept here. The partition keeps fewer; more can gather only for a subscription that has
-/// nothing pending and has not read on yet.
+/// The maximum number of filters kept here. The partition keeps fewer. More accumulate only for a subscription that has
+/// nothing pending and has not advanced yet.
 const FILTERS_MAX: usize = 64;
 
 /// The filters of an attachment that are still needed.
 #[derive(Debug)]
 pub struct AttachedFilters {
-    /// Ascending; each is in effect from its offset to the next one's. Never empty. Encoded, and mostly shared with the partition.
+    /// The encoded filters in offset order, usually shared with the partition. Each applies until the next one starts.
+    /// Never empty.
     spans: Arc<[AttachedFilter]>,
 }
 
 impl AttachedFilters {
+    /// Returns the attachment's filters.
+    ///
     /// # Errors
-    /// If this program cannot apply the attachment's filters.
+    /// Fails if this binary does not support one of them.
     pub fn of(attachment: &Attachment) -> Result<Self, FilterRecordError> {
         for attached in attachment.filters.iter() {
             FilterRecord::decode(&attached.filter)?;
@@ -36,11 +39,11 @@ impl AttachedFilters {
         })
     }
 
-    /// Takes over the attachment's filters. Of those that the partition no longer keeps, the ones in effect at
-    /// `oldest_needed` or above stay.
+    /// Adopts the attachment's filters. Filters that the partition has dropped are kept if they apply at or above
+    /// `oldest_needed`.
     ///
     /// # Errors
-    /// As [`Self::of`].
+    /// See [`Self::of`].
     pub(crate) fn change(
         &mut self,
         attachment: &Attachment,
@@ -54,7 +57,7 @@ impl AttachedFilters {
         Ok(())
     }
 
-    /// The sink of the event at `offset`, and the offset at which another sink follows, if one does.
+    /// Returns the sink for the event at `offset`, and the offset at which the next sink takes over, if any.
     pub fn sink_at(
         &self,
         offset: Offset,
@@ -73,13 +76,13 @@ impl AttachedFilters {
         (sink, spans.find(|(_, record)| sink_of(record) != sink).map(|(from, _)| from))
     }
 
-    /// Revision of the newest filter.
+    /// Returns the revision of the newest filter.
     pub(crate) fn revision(&self) -> u64 {
         self.spans.last().expect("an attachment has a filter").revision
     }
 }
 
-/// [`AttachedFilters`], ready for matching.
+/// The compiled form of [`AttachedFilters`].
 #[derive(Debug)]
 pub(crate) struct FilterHistory {
     revision: u64,
@@ -105,7 +108,7 @@ impl FilterHistory {
         }
     }
 
-    /// True if [`Self::new`] would give the same filters.
+    /// Returns true if [`Self::new`] would produce the same filters.
     pub(crate) fn is_current(&self, attached: &AttachedFilters, account: &AccountView) -> bool {
         self.revision == attached.revision()
             && self.spans.len() == attached.spans.len()
@@ -114,13 +117,13 @@ impl FilterHistory {
             })
     }
 
-    /// The filter in effect when the event at `offset` was published.
+    /// Returns the filter that applied when the event at `offset` was published.
     pub(crate) fn at(&self, offset: Offset) -> &Filter {
         let after = self.spans.partition_point(|(from, _)| *from <= offset);
         &self.spans[after.saturating_sub(1)].1
     }
 
-    /// The filters for events from `fan_out_offset` on, each with the offsets at which it is in effect.
+    /// Returns the filters that apply at or above `fan_out_offset`, each with its offset range.
     pub(crate) fn from(&self, fan_out_offset: Offset) -> impl Iterator<Item = (Range<Offset>, &Filter)> {
         let ends = self.spans[1..].iter().map(|(from, _)| *from).chain([Offset(u64::MAX)]);
         let spans = self.spans.iter().zip(ends).map(|((from, filter), end)| (*from..end, filter));

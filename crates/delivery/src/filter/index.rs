@@ -1,7 +1,6 @@
-//! Account, then event type, then subscriptions: matching an event costs nothing for other accounts and types.
+//! An index of subscriptions by account and event type. Matching cost does not depend on other accounts or types.
 //!
-//! The index is incremental: a subscription's filters are inserted and removed in time proportional to the number of
-//! their own patterns, whatever else the account has.
+//! Updates are incremental. Inserting or removing a subscription takes time proportional to its own number of patterns.
 
 mod prefixes;
 
@@ -16,7 +15,7 @@ use fanfare_model::{AccountId, Offset, SubscriptionId};
 use self::prefixes::PrefixTrie;
 use super::{Filter, SchemaPin, TypePattern};
 
-/// Subscriptions of all accounts by their filters. `S` is the caller's handle of a subscription.
+/// The subscriptions of all accounts, indexed by filter. `S` is the caller's subscription handle.
 #[derive(Debug)]
 pub struct FilterIndex<S> {
     accounts: HashMap<AccountId, AccountIndex<S>>,
@@ -27,7 +26,7 @@ pub struct FilterIndex<S> {
 /// The filters of one account's subscriptions.
 #[derive(Debug)]
 pub struct AccountIndex<S> {
-    /// None at free slots.
+    /// Free slots are `None`.
     slots: Vec<Option<Slot<S>>>,
     free_slots: Vec<SlotId>,
     slot_of: HashMap<SubscriptionId, SlotId>,
@@ -35,7 +34,7 @@ pub struct AccountIndex<S> {
     prefixes: PrefixTrie,
 }
 
-/// Index of a subscription within its account. Free slots are used again.
+/// A subscription's index within its account. Free slots are reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SlotId(u32);
 
@@ -56,7 +55,7 @@ struct Slot<S> {
     entries: Vec<Entry>,
 }
 
-/// The place of a subscription's pattern in the index.
+/// The location of a subscription's pattern in the index.
 #[derive(Debug)]
 struct Entry {
     pattern: TypePattern,
@@ -72,19 +71,20 @@ impl<S> Default for FilterIndex<S> {
 }
 
 impl<S> FilterIndex<S> {
-    /// None if no subscription of the account matches any event.
+    /// Returns the account's index, or `None` if none of its subscriptions can match an event.
     #[must_use]
     pub fn account(&self, account: AccountId) -> Option<&AccountIndex<S>> {
         self.accounts.get(&account)
     }
 
-    /// The accounts with subscriptions that match events. The set is another object after each change of its members.
+    /// Returns the accounts that have indexed subscriptions. Each membership change allocates a new set, so callers can
+    /// detect changes by comparing pointers.
     #[must_use]
     pub fn followed(&self) -> &Arc<HashSet<AccountId>> {
         &self.followed
     }
 
-    /// Replaces the filters of the subscription `id`. The ranges of offsets must not overlap.
+    /// Replaces the filters of subscription `id`. The offset ranges must not overlap.
     pub fn insert<'f>(
         &mut self,
         account: AccountId,
@@ -161,16 +161,16 @@ impl<S> AccountIndex<S> {
         });
     }
 
-    /// The subscription of a [`TypeMatch`].
+    /// Returns the subscription that a [`TypeMatch`] refers to.
     ///
     /// # Panics
-    /// If the slot is free: the match is of an earlier state of the index.
+    /// Panics if the slot is free, which means that the match is stale.
     #[must_use]
     pub fn subscription(&self, slot: SlotId) -> &S {
         &self.slot(slot).subscription
     }
 
-    /// True if the same subscription matches the event by a more specific pattern.
+    /// Returns true if the same subscription matches the event with a more specific pattern.
     fn is_superseded(&self, found: &TypeMatch, event_type: &str, offset: Offset) -> bool {
         let entries = &self.slot(found.slot).entries;
         let pattern = &entries[found.entry as usize].pattern;
@@ -231,8 +231,8 @@ impl<S> AccountIndex<S> {
             let matches = matches.expect("invariant violation: an entry's pattern has no list");
             let removed = matches.swap_remove(position);
             assert_eq!(removed.slot, slot, "invariant violation: a list holds another slot at this position");
-            // The last match of the list took the position of the removed one. It may be of the same slot: a type that
-            // several filters of one subscription name.
+            // The list's last match moved into the removed one's position. It can belong to the same slot if several of
+            // a subscription's filters name the same type.
             if let Some(moved) = matches.get(position) {
                 let entries = match &mut self.slots[moved.slot.0 as usize] {
                     Some(other) => &mut other.entries,

@@ -1,4 +1,4 @@
-//! The persisted form of a filter: the spec of an attachment, whose bytes the partition keeps and never reads.
+//! The storage format of a filter. The partition stores it as an attachment's opaque spec.
 //!
 //! ```text
 //! version u16 = 3 | revision of a repoint u64, or 0
@@ -6,7 +6,7 @@
 //! | count u32, per prefix, strictly ascending: prefix, which ends with '.' or is empty
 //! | expression u8 = 0, none
 //! ```
-//! Fields as in `fanfare-codec`: little-endian, texts behind their length.
+//! Fields use the `fanfare-codec` encoding: little-endian integers and length-prefixed strings.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,16 +19,17 @@ use fanfare_model::Subscription;
 const VERSION: u16 = 3;
 const NO_EXPRESSION: u8 = 0;
 
-/// The event types of a filter, each with its pinned schema version, and prefixes of event types.
+/// A filter's event types, each with its pinned schema version, and its type prefixes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FilterRecord {
     types: BTreeMap<String, Option<u32>>,
     prefixes: BTreeSet<String>,
-    /// Revision of the newest repoint that drains its old sink; 0 without one. The filter's offset is the border between the sinks.
+    /// The revision of the latest sink change that drains the old sink, or 0. The filter's offset is the boundary
+    /// between the two sinks.
     pub(super) repoint: u64,
 }
 
-/// The reason that bytes are no filter that this program can apply.
+/// An error decoding a filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FilterRecordError {
     #[error("the filter has version {0}, but this binary supports only version {VERSION}")]
@@ -53,7 +54,7 @@ impl FilterRecord {
         record
     }
 
-    /// Ascending by name.
+    /// Returns the event types sorted by name.
     pub(crate) fn types(&self) -> impl Iterator<Item = (&str, Option<u32>)> {
         self.types.iter().map(|(event_type, version)| (event_type.as_str(), *version))
     }
@@ -62,7 +63,7 @@ impl FilterRecord {
         self.prefixes.iter().map(String::as_str)
     }
 
-    /// Equal filters have equal bytes.
+    /// Encodes the filter. Equal filters produce equal bytes.
     pub(crate) fn encode(&self) -> Arc<[u8]> {
         let mut writer = Writer::new();
         writer.u16(VERSION).u64(self.repoint).count(self.types.len());
@@ -80,8 +81,7 @@ impl FilterRecord {
         writer.finish().into()
     }
 
-    /// # Errors
-    /// If the bytes are malformed, of another version, or carry an expression.
+    /// Decodes a filter. Fails if it is malformed, has an unsupported version or contains an expression.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FilterRecordError> {
         let mut reader = Reader::new(bytes, "filter");
         match reader.u16()? {

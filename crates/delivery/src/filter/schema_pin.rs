@@ -1,4 +1,4 @@
-//! Delivery at a pinned schema version: an event goes out naming that version, or not at all.
+//! Schema version pinning. An event is either delivered with the pinned version as its `dataschema` or not delivered.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ pub struct SchemaPin {
     uri: Arc<str>,
     document: Arc<str>,
     cache: Arc<SchemaCache>,
-    /// Events appended after this were validated by the version that they name. None where events may come from other accounts, in
-    /// which the same name may stand for another schema.
+    /// Events appended after this time were validated against the version that they name. `None` if events can come
+    /// from other accounts, where the same name may refer to a different schema.
     pub(super) validated_after: Option<Timestamp>,
 }
 
@@ -24,16 +24,16 @@ impl SchemaPin {
         Self { schema_id: schema_id.to_owned(), version, uri, document, cache, validated_after: None }
     }
 
-    /// True if the pin was made of this document. Documents are shared, so that a comparison of pointers suffices.
+    /// Returns true if the pin was built from this document. Documents are shared, so comparing pointers is enough.
     pub(super) fn is_of(&self, schema_id: &str, document: &Arc<str>) -> bool {
         self.schema_id == schema_id && Arc::ptr_eq(&self.document, document)
     }
 
-    /// The `dataschema` to deliver the event with. None if the event itself names this version: publishing validated
-    /// the event against it.
+    /// Returns the `dataschema` to deliver the event with, or `None` if the event already names this version and was
+    /// validated against it when published.
     ///
     /// # Errors
-    /// One line that names the JSON pointer, if the data is not valid against this version.
+    /// Returns a one-line message with the JSON pointer if the data is invalid for this version.
     pub(crate) fn check(&self, bytes: &[u8], append_time: Timestamp) -> Result<Option<Arc<str>>, String> {
         let event = Event::parse(bytes).map_err(|error| error.to_string())?;
         let declared = event.text_attribute("dataschema").and_then(parse_dataschema);
@@ -41,7 +41,7 @@ impl SchemaPin {
         if is_validated && declared == Some((self.schema_id.as_str(), self.version)) {
             return Ok(None);
         }
-        // Published while its type had no schema: the receiver would get another form than the schema describes.
+        // The event was published before its type had a schema, and is not in the format that the receiver expects.
         if !is_json_content(event.text_attribute("datacontenttype")) {
             return Err(format!("datacontenttype is not JSON, as schema {} describes it", self.schema_id));
         }

@@ -1,7 +1,9 @@
-//! Replicates progress: the frontier, and what each subscription settled and still has pending, in one entry.
+//! Replicates progress. An advance is one log entry with the frontier and each subscription's settled and pending
+//! events.
 //!
-//! An entry has a size. A newly matched event has to go with the frontier that passes it, and the fan-out stops in
-//! time for that; a subscription that has only settled events may wait, and comes first the next time.
+//! Entries have a size limit. A new match must be in the same advance as the frontier that passes it, so the fan-out
+//! pauses before the matches would exceed the limit. A subscription with only settlements can be deferred, and then
+//! goes first in the next advance.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -20,7 +22,7 @@ use crate::subscription::{
     state::SubscriptionState,
 };
 
-/// Encoded size of an advance: an entry of the log.
+/// The maximum encoded size of an advance, which must fit in one log entry.
 const ADVANCE_BYTES_MAX: usize = 1 << 20;
 /// The part of an advance for subscriptions with new matches.
 pub(super) const MATCHED_BYTES_MAX: usize = ADVANCE_BYTES_MAX / 2;
@@ -29,20 +31,20 @@ pub(super) const MATCHED_BYTES_MAX: usize = ADVANCE_BYTES_MAX / 2;
 struct AdvanceBatch {
     subscriptions: Vec<Arc<Subscription>>,
     cursors: Vec<CursorAdvance>,
-    /// Subscriptions that found no room, in the order of their waiting.
+    /// Subscriptions that did not fit, longest waiting first.
     unfit: VecDeque<Arc<Subscription>>,
     lost: Vec<LostEvents>,
 }
 
-/// Matched events that a damaged log no longer has.
+/// Matched events that are missing from a damaged log.
 struct LostEvents {
     subscription: SubscriptionId,
     count: u64,
 }
 
 impl AdvanceBatch {
-    /// Takes all subscriptions with new matches, then the others in order while they fit into `bytes_max`, one at
-    /// least.
+    /// Adds all subscriptions with new matches, then the others in order while they fit in `bytes_max`. Always adds at
+    /// least one.
     fn pack(
         waiting: impl IntoIterator<Item = Arc<Subscription>>,
         values: InputValues,
@@ -69,7 +71,7 @@ impl AdvanceBatch {
         batch
     }
 
-    /// Upper bound of the bytes that the subscription adds.
+    /// Adds the subscription and returns an upper bound on the bytes added.
     fn add(&mut self, subscription: Arc<Subscription>, values: InputValues) -> usize {
         let mut locked = subscription.lock();
         locked.progress_queued = false;
@@ -123,7 +125,7 @@ impl PartitionLeader {
         self.pipeline.matched_bytes = 0;
         let mut waiting = self.context.progress.take();
         waiting.retain(|subscription| self.is_attached(subscription));
-        // The fan-out runs in this task: the frontier stays while the batch is packed.
+        // The fan-out runs in this task, so the frontier cannot move while the batch is packed.
         let values = self.context.input_values();
         let frontier = values.fan_out_offset;
         let batch = AdvanceBatch::pack(waiting, values, ADVANCE_BYTES_MAX);
@@ -157,7 +159,7 @@ impl PartitionLeader {
             tracing::warn!(%partition, %error, "failed to replicate progress; restarting the partition's delivery");
             return Err(Exit::Failed);
         }
-        // Only now: a frontier that may be lost again must not let the log be trimmed.
+        // Update the frontier only after it is replicated. Otherwise the log could be trimmed too far.
         self.pipeline.frontier = frontier;
         self.trims.advanced();
         let mut draining = BTreeSet::new();
@@ -171,7 +173,7 @@ impl PartitionLeader {
         Ok(())
     }
 
-    /// The subscription is attached, and is not one of an earlier epoch.
+    /// Returns true if the subscription is attached in its current epoch.
     fn is_attached(&self, subscription: &Arc<Subscription>) -> bool {
         let subscriptions = self.context.subscriptions();
         let attached = subscriptions.get(subscription.account, subscription.id);
@@ -198,7 +200,7 @@ mod tests {
     };
 
     const START: Offset = Offset(10);
-    /// Two subscriptions with nothing unsettled leave some of it.
+    /// Large enough that two fully settled subscriptions do not fill it.
     const ROOM_FOR_THREE: usize = 380;
 
     fn values() -> InputValues {

@@ -1,4 +1,4 @@
-//! Time to loss: tells an account's error log when pending events near the end of their retention, and when some have expired.
+//! Writes to an account's error log when pending events approach the end of their retention period or expire.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use fanfare_model::SubscriptionId;
 
 use super::LeaderContext;
 
-/// Parts of the retention, in percent, at which the age of the oldest pending event is told.
+/// The ages of the oldest pending event that raise an alarm, as percentages of the retention period.
 const THRESHOLDS: [u64; 3] = [50, 80, 95];
 
-/// The alarms that one leadership has raised; none before its first look. Subscriptions without any are not listed.
+/// The alarms raised by this leader, or `None` before its first check. Subscriptions without alarms are omitted.
 #[derive(Default)]
 pub(super) struct LossAlarms(Option<BTreeMap<SubscriptionId, RaisedAlarm>>);
 
@@ -61,7 +61,7 @@ impl LossAlarms {
                     ),
                 );
             }
-            // The first look finds those of earlier leaders.
+            // Expirations found by the first check happened under earlier leaders.
             if self.0.is_some() && expired > before.expired {
                 tell(ErrorCode::EXPIRED, format!("{expired} events have expired without a dead letter"));
             }
@@ -73,7 +73,8 @@ impl LossAlarms {
     }
 }
 
-/// The highest threshold that was reached since the backlog was young: an age that wavers about one raises one alarm.
+/// Returns the highest threshold reached since the backlog was last recent. This hysteresis keeps an age that
+/// fluctuates around a threshold from raising repeated alarms.
 fn threshold(before: u64, age_ms: Option<u64>, retention_ms: u64) -> u64 {
     let Some(age_ms) = age_ms else { return before };
     let percent = age_ms.saturating_mul(100) / retention_ms.max(1);

@@ -1,4 +1,4 @@
-//! Shared by the leader of a partition and the workers of its subscriptions.
+//! State shared by a partition's delivery leader and its subscription workers.
 
 use std::{
     collections::BTreeMap,
@@ -35,13 +35,13 @@ pub(crate) struct LeaderContext {
     pub(crate) delivery: Arc<DeliveryContext>,
     pub(crate) partition: Partition,
     pub(crate) tasks: TaskTracker,
-    /// Leadership is lost, or the leader starts again.
+    /// Cancelled when leadership is lost or the leader restarts.
     pub(crate) cancel: CancellationToken,
     pub(crate) progress: ProgressQueue,
-    /// Below it an event may have a dead letter whose advance was never committed: at first the high watermark when this
-    /// leadership began, as an earlier leader may have written it.
+    /// Events below this offset may have a dead letter whose advance was never committed. It starts at the high
+    /// watermark when leadership began, because an earlier leader may have written such dead letters.
     letters_below: AtomicU64,
-    /// Changed by the leader alone.
+    /// Only the leader modifies this.
     subscriptions: RwLock<SubscriptionMap>,
     fan_out_offset: AtomicU64,
     draws: AtomicU64,
@@ -65,7 +65,7 @@ impl SubscriptionMap {
         self.accounts.get(&account)?.get(&id)
     }
 
-    /// In order of account and id.
+    /// Iterates in order of account and id.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Subscription>> {
         self.accounts.values().flat_map(BTreeMap::values)
     }
@@ -97,28 +97,28 @@ impl LeaderContext {
         self.subscriptions.read()
     }
 
-    /// For the leader.
+    /// Modifies the subscription map. Only the leader may call this.
     pub(super) fn change_subscriptions(&self, change: impl FnOnce(&mut SubscriptionMap)) {
         change(&mut self.subscriptions.write());
     }
 
-    /// The event may have a dead letter although it is not settled: the stream is asked before an attempt.
+    /// Returns true if the unsettled event may already have a dead letter, which must be checked before an attempt.
     pub(crate) fn may_have_letter(&self, offset: Offset) -> bool {
         offset.0 < self.letters_below.load(Ordering::SeqCst)
     }
 
-    /// The check of an event that the fan-out matched.
+    /// Returns the initial check state for an event that the fan-out matched.
     pub(super) fn check_of(&self, offset: Offset, pin: Option<Arc<SchemaPin>>) -> SchemaCheck {
         if self.may_have_letter(offset) { SchemaCheck::of_inherited(pin) } else { SchemaCheck::of(pin) }
     }
 
-    /// A dead letter of the event may have been written; nobody knows.
+    /// Records that a dead letter write for the event had an unknown outcome.
     pub(super) fn set_may_have_letter(&self, offset: Offset) {
         self.letters_below.fetch_max(offset.plus(1).0, Ordering::SeqCst);
     }
 
-    /// The oldest event that a subscription still needs whose account keeps within its share of the log: another
-    /// account's flood does not take the event away.
+    /// Returns the oldest offset still needed by an account that is within its share of the log. Traffic from other
+    /// accounts must not cause it to be trimmed.
     pub(super) fn protected_from(&self) -> Option<Offset> {
         let subscriptions = self.subscriptions();
         let needed = subscriptions.iter().filter_map(|subscription| {
@@ -143,8 +143,8 @@ impl LeaderContext {
         );
     }
 
-    /// Changes the state machine of a subscription, wakes its worker if the change gives it something to do, and
-    /// queues the progress. For everyone but the worker.
+    /// Updates a subscription's state machine, wakes its worker if there is new work, and queues the progress. The
+    /// worker itself uses [`Self::update_for_worker`].
     pub(crate) fn update<R>(
         self: &Arc<Self>,
         subscription: &Arc<Subscription>,
@@ -154,7 +154,7 @@ impl LeaderContext {
         self.update_locked(subscription, &mut locked, change)
     }
 
-    /// Like [`Self::update`], under the lock of the subscription.
+    /// Like [`Self::update`], for a caller that already holds the subscription's lock.
     pub(crate) fn update_locked<R>(
         self: &Arc<Self>,
         subscription: &Arc<Subscription>,
@@ -172,7 +172,7 @@ impl LeaderContext {
                 worker::spawn(self, subscription);
             }
         } else if locked.worker_runs && locked.machine.awake().is_some_and(SubscriptionState::is_done) {
-            // The last advance leaves nothing to do, and the worker would wait for ever.
+            // The last advance leaves no work, so the worker would otherwise wait indefinitely.
             subscription.wake.notify_one();
         }
         if actions.progressed {
@@ -182,7 +182,7 @@ impl LeaderContext {
         result
     }
 
-    /// Changes the state machine for its worker, which runs the actions.
+    /// Updates the state machine on behalf of its worker, which then runs the actions.
     pub(crate) fn update_for_worker(
         &self,
         subscription: &Arc<Subscription>,
@@ -201,7 +201,7 @@ impl LeaderContext {
         InputValues { now_ms, fan_out_offset, random: self.random() }
     }
 
-    /// `SplitMix64`: a counter that is stirred.
+    /// Returns the next value of a `SplitMix64` generator.
     fn random(&self) -> u64 {
         const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
         let mut mixed = self.draws.fetch_add(STEP, Ordering::Relaxed).wrapping_add(STEP);

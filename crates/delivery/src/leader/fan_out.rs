@@ -1,7 +1,7 @@
-//! Reads each entry once and hands each subscription the events it matches. Never waits for a subscription.
+//! Reads each log entry once and passes each subscription its matching events. It never waits for a subscription.
 //!
-//! A match has to be replicated with the frontier that passes the event, in one entry. So the fan-out stops when an
-//! entry's worth of subscriptions has matches, until these are on their way.
+//! A match must be replicated in the same entry as the frontier that passes the event. The fan-out therefore pauses
+//! when it has enough matches to fill an entry, and resumes once they are proposed.
 
 use std::{cell::OnceCell, collections::HashSet, sync::Arc};
 
@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// Matches after which those of a subscription are handed over, under one lock.
+/// The number of matches to collect before handing them over, locking each subscription once.
 const MATCHES_MAX: usize = 256;
 
 /// A chunk, and the accounts it was read for.
@@ -32,14 +32,14 @@ pub(super) struct FollowedRead {
 /// An event that at least one subscription matches.
 struct Chosen {
     event: StoredEvent,
-    /// One copy for all subscriptions; none if there is no memory for it.
+    /// One copy shared by all subscriptions, or `None` if there is no memory for it.
     bytes: OnceCell<Option<Bytes>>,
-    /// Likewise for the subscriptions of the account's family: a copy that names the account.
+    /// A second copy that names the account, for subscriptions that receive the events of its whole family.
     attributed: OnceCell<Option<Bytes>>,
 }
 
 impl Chosen {
-    /// The event of `batch` as a subscription gets it.
+    /// Returns the event from `batch` in the form that a subscription receives.
     fn matched(
         &self,
         reach: Reach,
@@ -91,7 +91,7 @@ struct Match<'a> {
 
 impl PartitionLeader {
     pub(super) fn fan_out(&mut self, read: &FollowedRead, chunk: &ReadChunk) {
-        // An account that nobody followed when the reading began was left out of it.
+        // The read skipped accounts that had no subscriptions when it started.
         if chunk.next <= self.context.fan_out_offset() || !Arc::ptr_eq(&read.followed, self.index.followed())
         {
             return;
@@ -113,7 +113,7 @@ impl PartitionLeader {
         self.pipeline.matched_bytes = matched_bytes;
     }
 
-    /// Hands the batch over from its first event on; gives the end of what was.
+    /// Hands over the batch's events in order, and returns the offset after the last one handed over.
     fn hand_over(&self, batch: &StoredBatch, filters: Candidates<'_>, matched_bytes: &mut usize) -> Offset {
         let mut chosen: Vec<Chosen> = Vec::new();
         let mut matches: Vec<Match<'_>> = Vec::new();
@@ -145,11 +145,11 @@ impl PartitionLeader {
         batch.end()
     }
 
-    /// Empties `matches`: each subscription gets its events in order. What they add to the next advance, in bytes.
+    /// Drains `matches`, passing each subscription its events in order. Returns the bytes added to the next advance.
     fn deliver(&self, batch: &StoredBatch, chosen: &[Chosen], matches: &mut Vec<Match<'_>>) -> usize {
         let mut added = 0;
-        // By slot, so that the order does not depend on the lists of the index. Stable: the events of a subscription stay
-        // in their order.
+        // Sort by slot so that the order is independent of the index's lists. The stable sort keeps each subscription's
+        // events in order.
         matches.sort_by_key(|found| (found.reach, found.slot));
         for group in matches.chunk_by(|one, other| Arc::ptr_eq(one.subscription, other.subscription)) {
             let Match { subscription, reach, .. } = group[0];

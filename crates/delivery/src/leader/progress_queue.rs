@@ -1,4 +1,4 @@
-//! Subscriptions with progress to replicate, in the order of their waiting.
+//! A FIFO queue of subscriptions with progress to replicate.
 
 use std::{
     collections::VecDeque,
@@ -16,15 +16,15 @@ use crate::subscription::{Locked, Subscription, state::SubscriptionState};
 #[derive(Default)]
 pub(crate) struct ProgressQueue {
     waiting: Mutex<VecDeque<Arc<Subscription>>>,
-    /// The next advance is not to wait for its interval.
+    /// Whether the next advance should start without waiting for the interval.
     urgent: AtomicBool,
     /// Wakes the leader.
     wake: Notify,
 }
 
 impl ProgressQueue {
-    /// Queues the subscription, unless it is queued. Wakes the leader for the first one, and when half of a window
-    /// waits for replication.
+    /// Queues the subscription unless it is already queued. Wakes the leader if the queue was empty or half a window is
+    /// awaiting replication.
     pub(crate) fn push(&self, subscription: &Arc<Subscription>, locked: &mut Locked) {
         let newly_urgent = locked.machine.awake().is_some_and(SubscriptionState::needs_advance)
             && !self.urgent.swap(true, Ordering::SeqCst);
@@ -43,7 +43,8 @@ impl ProgressQueue {
         std::mem::take(&mut self.waiting.lock())
     }
 
-    /// Subscriptions that found no room in an advance are first in the next one, which follows at once.
+    /// Returns subscriptions that did not fit in an advance to the front of the queue. The next advance starts
+    /// immediately.
     pub(crate) fn put_back(&self, mut unfit: VecDeque<Arc<Subscription>>) {
         let mut waiting = self.waiting.lock();
         unfit.append(&mut waiting);

@@ -1,4 +1,4 @@
-//! Makes what is attached here equal to what the catalog wants: attaches, re-attaches, detaches.
+//! Reconciles the partition's attachments with the catalog by attaching, re-attaching and detaching subscriptions.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -14,11 +14,11 @@ use crate::{
     subscription::{Subscription, event::SubscriptionEvent},
 };
 
-/// Attachments under way at once.
+/// The maximum number of concurrent attachment changes.
 const CHANGES_AT_ONCE: usize = 64;
 const RETRY: Duration = Duration::from_secs(1);
 
-/// A command that brings the partition nearer to the catalog.
+/// A command that brings the partition in line with the catalog.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Attach(Attach),
@@ -31,7 +31,7 @@ pub(super) struct Changed {
 }
 
 impl PartitionLeader {
-    /// Takes up what changed in the catalog: pauses and sinks at once, the rest as commands.
+    /// Processes catalog changes. Pauses and sink changes apply immediately, and the rest are queued as commands.
     pub(super) fn take_catalog(&mut self) {
         let view = self.catalog.borrow_and_update().clone();
         if !self.is_as_new_as_attachments(&view) {
@@ -54,9 +54,9 @@ impl PartitionLeader {
         self.slot.notify();
     }
 
-    /// Progress has to be replicated before the next changes, while the fan-out waits: matches by the filters that
-    /// change, and settlements of subscriptions that end. One advance does it; settlements of other subscriptions are
-    /// not waited for, as they may never cease.
+    /// Returns true if progress must be replicated before the next changes, while the fan-out is paused. This covers
+    /// matches under filters that are changing and settlements of subscriptions that are ending. One advance is enough.
+    /// Other subscriptions' settlements are not awaited, because they may never stop.
     pub(super) fn owes_progress(&self) -> bool {
         if !self.pipeline.caught_up && !self.context.progress.is_empty() {
             return true;
@@ -98,7 +98,7 @@ impl PartitionLeader {
                     }
                     self.pipeline.postponed.insert(subscription, Instant::now() + RETRY);
                 }
-                // It concerns this subscription alone.
+                // The error affects only this subscription.
                 (change, Err(CommandError::Unreadable(error))) => {
                     let (partition, subscription) = (self.context.partition.id(), change.subscription());
                     tracing::warn!(%partition, %subscription, %error, "failed to find the start of a subscription; retrying in a second");
@@ -112,7 +112,7 @@ impl PartitionLeader {
         Ok(())
     }
 
-    /// A leader acts only on a catalog that knows everything it has attached.
+    /// Returns true if the catalog is at least as new as every attachment. The leader ignores older catalogs.
     fn is_as_new_as_attachments(&self, view: &View) -> bool {
         let enough = self.newest_attached <= view.revision;
         if !enough {
@@ -122,14 +122,14 @@ impl PartitionLeader {
         enough
     }
 
-    /// Makes these subscriptions, their part of the index and their pending changes fit the catalog as it was seen.
+    /// Updates these subscriptions, their index entries and their pending changes to match the last processed catalog.
     pub(super) fn take_subscriptions(&mut self, ids: &BTreeSet<(AccountId, SubscriptionId)>) {
         self.pipeline.changes.retain(|change| !ids.contains(&(change.account(), change.subscription())));
         let (seen, here) = (self.seen.clone(), self.context.partition.id().index);
         for &(account, id) in ids {
             let configured =
                 seen.account(account).and_then(|view| Some((view.subscriptions.get(&id)?, view)));
-            // A subaccount may be made in any partition, and publish there before this node hears of it.
+            // A subaccount can be created in any partition and publish there before this node sees it.
             let configured = configured.filter(|(config, view)| {
                 config.includes_subaccounts || view.account.shard.partitions.contains(&here)
             });
@@ -153,7 +153,7 @@ impl PartitionLeader {
         }
     }
 
-    /// Gives the subscription its sink and its filters: the attached ones, with the schemas of their pins.
+    /// Sets the subscription's sink and compiles its attached filters with their pinned schemas.
     fn equip(
         &mut self,
         subscription: &Arc<Subscription>,
@@ -194,15 +194,15 @@ impl PartitionLeader {
         });
     }
 
-    /// Deleted: nothing starts any more, running actions are aborted, and settled events are counted before the
-    /// subscription is detached.
+    /// Stops a deleted subscription and aborts its running actions. Its settled events are counted before it is
+    /// detached.
     fn retire(&mut self, subscription: &Arc<Subscription>) {
         self.detach(subscription);
         let Subscription { id: subscription, account, epoch, .. } = **subscription;
         self.pipeline.changes.push_back(Change::Detach { subscription, account, epoch });
     }
 
-    /// Nothing of the subscription starts any more, and running actions are aborted.
+    /// Stops the subscription and aborts its running actions.
     fn detach(&mut self, subscription: &Arc<Subscription>) {
         self.index.remove(subscription.account, subscription.id);
         self.context.update(subscription, |machine, inputs, actions| {
@@ -261,7 +261,8 @@ impl Change {
     }
 }
 
-/// The subscriptions that a change of their account may concern: all, if an object that they may name was replaced or deleted.
+/// Returns the subscriptions that an account change may affect. Replacing or deleting an object that they could
+/// reference affects all of them.
 fn affected_subscriptions(old: Option<&AccountView>, new: Option<&AccountView>) -> Vec<SubscriptionId> {
     if let (Some(old), Some(new)) = (old, new)
         && old.account == new.account

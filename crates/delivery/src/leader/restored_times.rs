@@ -1,4 +1,5 @@
-//! Finds the age of backlogs that a leadership inherits and does not read: their subscriptions are paused, or their sinks held.
+//! Finds the age of backlogs that a new leader does not read because the subscription is paused or its sink is
+//! unavailable.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,10 +8,10 @@ use tokio::time::sleep;
 use super::LeaderContext;
 use crate::subscription::{Subscription, event::SubscriptionEvent};
 
-/// Time in which workers read most backlogs themselves.
+/// The initial delay, during which workers read most backlogs anyway.
 const HEAD_START: Duration = Duration::from_secs(1);
 
-/// Reads in a task of the leadership. A log that cannot be read gives no time.
+/// Spawns a task that does the reads. If the log is unreadable, the age stays unknown.
 pub(super) fn spawn(context: &Arc<LeaderContext>) {
     let has_backlog = |subscription: &&Arc<Subscription>| subscription.lock().machine.low_water().is_some();
     let restored: Vec<_> = context.subscriptions().iter().filter(has_backlog).cloned().collect();

@@ -1,4 +1,4 @@
-//! Trims the log where retention wants it, after everything below is settled.
+//! Trims the log to its retention target once all events below the target are settled.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use tokio::time::Instant;
 use super::{Exit, Finished, PartitionLeader, alarms::LossAlarms};
 use crate::subscription::event::SubscriptionEvent;
 
-/// Where the log is to begin, and when it was cut last.
+/// The trim target and the time of the last trim.
 pub(super) struct Trims {
     target: Option<Offset>,
-    /// True if events below the target may have changed since the last look.
+    /// Whether events below the target may have changed since the last check.
     look: bool,
     next_check: Instant,
     trimmed_at: Option<Instant>,
@@ -39,14 +39,14 @@ impl Trims {
         self.next_check
     }
 
-    /// Progress is replicated.
+    /// Records that progress was replicated.
     pub(super) fn advanced(&mut self) {
         self.look = true;
     }
 }
 
 impl PartitionLeader {
-    /// Asks whether retention is due; what is unsettled below its target becomes dead letters.
+    /// Checks whether a trim is due. Unsettled events below the target are dead-lettered.
     pub(super) fn check_retention(&mut self) {
         let now = Instant::now();
         if now < self.trims.next_check && !self.context.partition.is_trim_decision_due() {
@@ -66,7 +66,7 @@ impl PartitionLeader {
         let Some(target) = self.trims.target else { return };
         self.trims.look = true;
         if self.context.delivery.options.paused {
-            // Events that wait only for the pause keep the log from being trimmed.
+            // While deliveries are paused, pending events prevent trimming.
             return;
         }
         for subscription in self.context.subscriptions().iter() {
@@ -78,7 +78,7 @@ impl PartitionLeader {
         }
     }
 
-    /// Warns when the dedup window begins to be shorter than configured.
+    /// Logs a warning when the deduplication window becomes shorter than configured.
     fn tell_dedup(&mut self) {
         let partition = &self.context.partition;
         let shortened = partition.dedup_shortened_ms();
@@ -92,14 +92,15 @@ impl PartitionLeader {
         self.trims.dedup_is_short = shortened.is_some();
     }
 
-    /// A quarter of what is kept is due: the log grows too fast to wait.
+    /// Returns true if the trim would free a quarter of the log, in which case it should not be delayed.
     fn frees_much(&self, target: Offset) -> bool {
         let Positions { log_start, high_watermark, .. } = *self.positions.borrow();
         target.since(log_start) >= high_watermark.since(log_start) / 4
     }
 
-    /// Trims if a target is set and everything below it is settled. What is settled here and not replicated yet makes
-    /// the state machine refuse; waiting for a moment without any of that would be waiting for deliveries to cease.
+    /// Starts a trim if there is a target and everything below it is settled. The state machine rejects the trim if
+    /// those settlements are not replicated yet. Waiting until all progress is replicated instead could take as long as
+    /// deliveries continue.
     pub(super) fn begin_trim(&mut self) {
         let Some(target) = self.trims.target.filter(|_| self.trims.look) else { return };
         self.trims.look = false;
@@ -125,7 +126,7 @@ impl PartitionLeader {
                 self.trims.trimmed_at = Some(Instant::now());
                 Ok(())
             }
-            // Something below is not replicated as settled: the next check asks again.
+            // A settlement below the target is not replicated yet. The next check retries.
             Err(CommandError::Refused(refusal)) => {
                 tracing::debug!(partition = %self.context.partition.id(), %refusal, "trim was refused; retrying with the next check");
                 Ok(())

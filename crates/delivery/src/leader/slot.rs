@@ -1,4 +1,4 @@
-//! The place of one partition, whether this node leads the partition or not.
+//! Per-partition state that exists whether or not this node is the leader.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::subscription::Subscription;
 /// A partition, and its leader while this node leads the partition.
 pub(crate) struct PartitionSlot {
     pub(crate) partition: Partition,
-    /// None while no leader runs.
+    /// The running leader, if any.
     pub(crate) leader: watch::Sender<Option<Arc<LeaderContext>>>,
     /// Incremented when a subscription is attached, changed or detached here, and when leadership begins or ends.
     pub(crate) changed: watch::Sender<u64>,
@@ -27,18 +27,20 @@ impl PartitionSlot {
         self.leader.borrow().is_some()
     }
 
-    /// True if the partition is led here or elsewhere.
+    /// Returns true if the partition has a leader on any node.
     pub(crate) fn has_leader(&self) -> bool {
         self.is_leading() || matches!(*self.partition.role().borrow(), Role::Follower { .. })
     }
 
-    /// The subscription, if this node leads the partition and the subscription is attached.
+    /// Returns the subscription if this node leads the partition and the subscription is attached.
     pub(crate) fn subscription(&self, account: AccountId, id: SubscriptionId) -> Option<Arc<Subscription>> {
         self.leader.borrow().as_ref()?.subscriptions().get(account, id).cloned()
     }
 
+    /// Registers the running leader.
+    ///
     /// # Panics
-    /// If a leader runs already: two would deliver the events of a key out of order.
+    /// Panics if there already is one, because two leaders would deliver a key's events out of order.
     pub(crate) fn set_leader(&self, leader: Arc<LeaderContext>) {
         let earlier = self.leader.send_replace(Some(leader));
         assert!(earlier.is_none(), "invariant violation: two leaders deliver from one partition");

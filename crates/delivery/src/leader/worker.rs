@@ -1,7 +1,7 @@
-//! The worker of one subscription in one partition, for as long as anything of it is unsettled.
+//! The worker for one subscription in one partition. It runs while the subscription has unsettled events.
 //!
-//! Runs the actions of the state machine: attempts, reads and dead letters are futures inside this one task, so that
-//! dropping the task aborts them all.
+//! The worker executes the state machine's actions. Attempts, reads and dead letter writes are futures within this one
+//! task, so dropping the task aborts them all.
 
 mod memory_turn;
 mod sink_log;
@@ -47,9 +47,9 @@ struct Worker {
     context: Arc<LeaderContext>,
     subscription: Arc<Subscription>,
     running: FuturesUnordered<RunningAction>,
-    /// Reused.
+    /// A buffer reused across ticks.
     actions: Actions,
-    /// As of the last tick.
+    /// The filters as of the last tick.
     filters: Option<Arc<FilterHistory>>,
     permits: SinkPermits,
     /// Changes of the sink's circuit breaker.
@@ -57,28 +57,28 @@ struct Worker {
     memory: MemoryTurn,
     attempts_running: usize,
     progress_floor: ProgressFloor,
-    /// Reason why the last dead letter was not written.
+    /// Why the last dead letter write failed.
     dead_letter_failure: Option<DeadLetterFailure>,
     lease: AttemptLease,
 }
 
-/// The leader's lease, as attempts ask it.
+/// The leader lease, which is checked before each attempt.
 struct AttemptLease {
-    /// None of a partition that never leads.
+    /// `None` for a partition that never leads.
     lease: Option<LeaderLease>,
-    /// An attempt waits for it.
+    /// Whether an attempt is waiting for the lease.
     is_awaited: bool,
 }
 
 impl AttemptLease {
-    /// True if an attempt may begin in this moment. If not, [`Self::renewed`] ends when one may.
+    /// Returns true if an attempt may start now. Otherwise, [`Self::renewed`] completes when one may.
     fn allows_attempt(&mut self) -> bool {
         let is_valid = self.lease.as_ref().is_some_and(LeaderLease::is_valid);
         self.is_awaited = !is_valid;
         is_valid
     }
 
-    /// Never ends while no attempt waits.
+    /// Waits for the lease to be renewed. Never completes unless an attempt is waiting.
     async fn renewed(&mut self) {
         match &mut self.lease {
             Some(lease) if self.is_awaited => lease.valid().await,
@@ -90,16 +90,16 @@ impl AttemptLease {
 struct BreakerWatch {
     sink: Arc<OpenSink>,
     changes: watch::Receiver<()>,
-    /// The last attempt has left a place for which others may wait.
+    /// Whether the last attempt freed capacity that other workers may be waiting for.
     has_made_room: bool,
 }
 
-/// Continuation after everything that can start was started.
+/// What to do after starting all possible actions.
 enum Next {
     Wait {
         wake_at_ms: Option<u64>,
     },
-    /// More is at hand, and others want to run, too.
+    /// More work is ready, but other tasks should run first.
     Yield,
     End,
 }
@@ -133,7 +133,7 @@ impl Worker {
         tokio::pin!(timer);
         loop {
             self.give_way().await;
-            // Before the breaker is looked at: a change after that look is not missed.
+            // Subscribe before checking the breaker, so that no change is missed.
             self.watch_breaker();
             let wake_at_ms = match self.start_actions() {
                 Next::Wait { wake_at_ms } => wake_at_ms,
@@ -168,9 +168,9 @@ impl Worker {
         }
     }
 
-    /// Lets other tasks go first while the subscription lags, and measures how long that takes.
+    /// Yields to other tasks while the subscription lags, and measures the scheduler delay.
     async fn give_way(&mut self) {
-        // The others are woken only after this worker could have taken the place again, and again.
+        // Otherwise this worker could repeatedly retake the capacity before the others are woken.
         if self.breaker.as_mut().is_some_and(|watched| std::mem::take(&mut watched.has_made_room)) {
             return yield_now().await;
         }
@@ -203,7 +203,7 @@ impl Worker {
         let locked = self.subscription.lock();
         self.filters = locked.filters.clone();
         if self.filters.is_none() && !locked.machine.is_detached() {
-            // The leader wakes the worker when the catalog is known.
+            // The leader wakes the worker once the catalog is available.
             return Next::Wait { wake_at_ms: None };
         }
         drop(locked);
@@ -216,7 +216,7 @@ impl Worker {
         if machine.is_detached()
             || machine.awake().is_none_or(SubscriptionState::is_done) && self.running.is_empty()
         {
-            // Under the lock: a later change of the machine starts a new worker.
+            // Clear this under the lock, so that a later state change starts a new worker.
             locked.worker_runs = false;
             locked.rest();
             return Next::End;
@@ -246,11 +246,11 @@ impl Worker {
                 machine.on(granted, inputs, actions);
             });
             drop(locked);
-            // Without an attempt, too: another subscription may have taken the sink's probe since the look above, and the
-            // next look tells when to wake.
+            // Check again even if no attempt starts. Another subscription may have taken the sink's probe since the
+            // check above, and the next check sets the wakeup time.
             self.run_granted(&open, permit);
         }
-        // A stop counts the requests under way by the permits that are taken.
+        // Shutdown counts in-flight requests by the permits held.
         self.permits.give_back();
     }
 
@@ -273,7 +273,7 @@ impl Worker {
         self.actions.work = work;
     }
 
-    /// Runs the actions of a tick. True if more may follow at once.
+    /// Runs one tick's actions. Returns true if more may be ready immediately.
     fn run_actions(&mut self) -> bool {
         let mut more = false;
         let mut work = std::mem::take(&mut self.actions.work);
@@ -294,7 +294,7 @@ impl Worker {
                 self.running.push(Box::pin(work::check_inherited(context, subscription, events)));
             }
             Action::CheckSchemas(events) => {
-                // Outside of the lock: validation takes long, and the fan-out must not wait for one subscription.
+                // Validate outside the lock. It is slow, and the fan-out must not wait for a subscription.
                 let checked = events
                     .iter()
                     .map(|event| CheckedEvent { offset: event.offset, schema: event.checked_schema() });
@@ -324,7 +324,7 @@ impl Worker {
         self.running.push(Box::pin(work::read(context, subscription, read)));
     }
 
-    /// The subscription has to wait with its next attempt for the sake of live ones.
+    /// Returns true if the next attempt must wait so that live subscriptions are not delayed.
     fn is_held_back(&mut self, machine: &SubscriptionState) -> bool {
         if !machine.is_lagging() {
             self.progress_floor = ProgressFloor::default();
@@ -385,11 +385,11 @@ impl Worker {
                 let watched = watched.map(|sink| (sink.clone(), sink.breaker.lock().outage()));
                 self.on(SubscriptionEvent::AttemptFinished { results, atomic });
                 if let Some((sink, before)) = watched {
-                    // The breaker's lock ends here: the lock of the subscription comes before.
+                    // Release the breaker's lock here. The subscription's lock must be acquired first.
                     let after = sink.breaker.lock().outage();
                     sink_log::transition(&self.subscription, self.context.partition.id(), before, after);
                 }
-                // After the outcome is taken into account: a probe has ended, and the ticket has none to return.
+                // Drop the ticket after recording the outcome, so that it does not return a probe that has completed.
                 drop(ticket);
                 return self.wake_draining_leader();
             }
@@ -423,7 +423,7 @@ impl Worker {
                     self.context.set_may_have_letter(request.item.event.offset);
                     self.subscription.add_uncertain_letter(request.item.event.offset);
                 }
-                // All that is held fails again and again: a change of the reason tells.
+                // Held events fail repeatedly, so log only when the reason changes.
                 if self.dead_letter_failure.replace(why) != Some(why) {
                     let (subscription, offset) = (self.subscription.id, request.item.event.offset);
                     tracing::warn!(%subscription, %offset, %error, "failed to write dead letter; the event is held");
@@ -447,7 +447,7 @@ impl Worker {
         });
     }
 
-    /// A leader that drains waits for the last action.
+    /// Wakes a draining leader, which waits for the last action to finish.
     fn wake_draining_leader(&self) {
         if self.context.delivery.draining.is_cancelled() {
             self.context.progress.wake_leader();
@@ -455,7 +455,7 @@ impl Worker {
     }
 }
 
-/// Ends when the circuit breaker has changed; never, if there is none.
+/// Waits for the circuit breaker to change. Never completes if there is none.
 async fn changed(breaker: &mut Option<BreakerWatch>) {
     if let Some(BreakerWatch { changes, .. }) = breaker
         && changes.changed().await.is_ok()

@@ -1,4 +1,4 @@
-//! Prefixes of event types, by their segments between dots.
+//! A trie of event type prefixes, keyed by dot-separated segment.
 
 use std::collections::HashMap;
 
@@ -35,7 +35,7 @@ impl PrefixTrie {
         }
     }
 
-    /// The matches of one prefix, with new nodes if the prefix is new.
+    /// Returns the matches for a prefix, creating its nodes if necessary.
     pub(super) fn matches_mut(&mut self, prefix: &str) -> &mut Vec<TypeMatch> {
         let mut node = &mut self.root;
         for segment in segments(prefix) {
@@ -44,7 +44,7 @@ impl PrefixTrie {
         &mut node.matches
     }
 
-    /// Drops the nodes of a prefix that lead to no match.
+    /// Removes the prefix's nodes that no longer lead to a match.
     pub(super) fn prune(&mut self, prefix: &str) {
         self.root.prune(&mut segments(prefix));
     }

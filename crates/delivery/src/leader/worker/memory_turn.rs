@@ -1,4 +1,4 @@
-//! A worker's place among those that wait for memory.
+//! A worker's position in the queue for memory.
 
 use std::{future::Future, pin::Pin};
 
@@ -19,8 +19,8 @@ impl MemoryTurn {
         Self { account, waiting: None, granted: None }
     }
 
-    /// Waits if the subscription does, in the place of an earlier wait; else gives up the place, and what was granted and
-    /// not used.
+    /// Joins the queue, or keeps the current position, if the subscription needs memory. Otherwise leaves the queue and
+    /// releases any unused grant.
     pub(super) fn follow(&mut self, actions: &Actions) {
         if actions.awaits_memory {
             self.waiting.get_or_insert_with(|| Box::pin(self.account.clone().turn()));
@@ -29,7 +29,7 @@ impl MemoryTurn {
         }
     }
 
-    /// Ends when the turn has come; never, if nobody waits.
+    /// Waits until memory is granted. Never completes if the worker is not queued.
     pub(super) async fn come(&mut self) {
         match &mut self.waiting {
             Some(waiting) => self.granted = Some(waiting.await),

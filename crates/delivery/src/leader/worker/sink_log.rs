@@ -11,7 +11,7 @@ use crate::{
     subscription::{Subscription, buffered_event::DeadLetterRequest},
 };
 
-/// One line for each change of the sink's state, by the subscription whose attempt caused it.
+/// Logs a sink state change once, from the subscription whose attempt caused it.
 pub(super) fn transition(
     subscription: &Subscription,
     partition: PartitionId,
@@ -27,7 +27,7 @@ pub(super) fn transition(
         .log();
 }
 
-/// Tells the error log of a dead letter that was written.
+/// Records a written dead letter in the error log.
 pub(super) fn given_up(context: &LeaderContext, subscription: &Subscription, letter: &DeadLetterRequest) {
     let Some(route) = subscription.lock().sink.as_ref().map(|sink| subscription.route(sink)) else { return };
     let code = if letter.reason == Reason::Retention { ErrorCode::EXPIRED } else { ErrorCode::GIVEN_UP };

@@ -1,4 +1,4 @@
-//! A worker's permits of its sink: one at a time, waited for while the sink's limits allow none.
+//! Acquires a worker's sink permits one at a time, waiting while the sink is at its limits.
 
 use std::{future::Future, pin::Pin, sync::Arc};
 
@@ -9,18 +9,18 @@ pub(super) enum SinkPermits {
     #[default]
     None,
     Awaited(Arc<OpenSink>, Pin<Box<dyn Future<Output = SinkPermit> + Send>>),
-    /// Not used yet.
+    /// A permit that was acquired but not used yet.
     Given(Arc<OpenSink>, SinkPermit),
 }
 
 impl SinkPermits {
-    /// A permit of the sink, or none and one is waited for.
+    /// Returns a permit if one is available. Otherwise starts waiting for one and returns `None`.
     pub(super) fn take(
         &mut self,
         context: &Arc<DeliveryContext>,
         sink: &Arc<OpenSink>,
     ) -> Option<SinkPermit> {
-        // The sink may be another one by now, or have other limits.
+        // The sink or its limits may have changed in the meantime.
         if matches!(self, Self::Awaited(of, _) if Arc::ptr_eq(of, sink)) {
             return None;
         }
@@ -38,12 +38,12 @@ impl SinkPermits {
         permit
     }
 
-    /// There is no use for a permit now. One that is waited for would use up the sink's rate.
+    /// Releases the permit or stops waiting for one. An unneeded permit would count against the sink's rate limit.
     pub(super) fn give_back(&mut self) {
         *self = Self::None;
     }
 
-    /// Ends when the permit that is waited for was given; never, if none is.
+    /// Waits until the requested permit is granted. Never completes if none was requested.
     pub(super) async fn come(&mut self) {
         let Self::Awaited(sink, permit) = self else { return std::future::pending().await };
         let permit = permit.await;

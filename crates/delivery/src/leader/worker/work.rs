@@ -1,4 +1,4 @@
-//! The work behind a worker's actions: an attempt's deliveries, reads, dead letters.
+//! The I/O behind a worker's actions: delivery attempts, log reads and dead letter writes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// Pause after a look for a dead letter that failed.
+/// The retry delay after a failed dead letter lookup.
 const LOOK_RETRY: Duration = Duration::from_secs(1);
 
 /// A finished action.
@@ -35,11 +35,11 @@ pub(super) enum Completion {
     Checked(Vec<CheckedEvent>),
 }
 
-/// How a read has ended.
+/// How a read ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum MemoryState {
     Sufficient,
-    /// An event found no room.
+    /// An event did not fit in the memory budget.
     Short,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct LogRead {
 pub(super) enum ReadResult {
     Events(FoundEvents),
     Reloaded(Vec<ReloadedEvent>),
-    /// The error is that of the keys marked as failed.
+    /// The error applies to the keys marked as failed.
     Keys {
         keys: Vec<ScannedKey>,
         error: Option<ReadError>,
@@ -121,7 +121,7 @@ pub(super) async fn read(
     Completion::Read { read: action, result, memory }
 }
 
-/// Checks events of the window, and looks for dead letters that an earlier leader wrote.
+/// Checks events in the window, and looks up dead letters that an earlier leader may have written.
 pub(super) async fn check_inherited(
     context: Arc<LeaderContext>,
     subscription: Arc<Subscription>,
@@ -137,8 +137,9 @@ pub(super) async fn check_inherited(
     Completion::Checked(checked)
 }
 
-/// The reason of the event's dead letter, if an earlier leader wrote one and could not replicate that. Delivered after
-/// that, the event would be counted as delivered and be listed among the dead letters. Waits until the stream can be read.
+/// Returns the dead letter's reason if an earlier leader wrote one for the event but did not replicate the settlement.
+/// Delivering such an event would count it as delivered and also list it as a dead letter. Retries until the stream is
+/// readable.
 async fn written_reason(
     context: &LeaderContext,
     subscription: &Subscription,
@@ -183,14 +184,14 @@ pub(super) fn read_event(mut result: ReadResult) -> SubscriptionEvent {
     }
 }
 
-/// Writes the dead letter, unless it is written already: then the reason of `request` becomes the written one.
+/// Writes the dead letter. If it already exists, sets the reason in `request` to the stored one instead.
 pub(super) async fn write_dead_letter(
     context: &LeaderContext,
     subscription: &Subscription,
     request: &mut DeadLetterRequest,
 ) -> Result<(), AppendError> {
     let event = &request.item.event;
-    // Settled as it was written, and not a second time, as over quota or for another reason.
+    // Settle with the stored reason, so that the event is not settled differently, for example as over quota.
     if let Some(reason) = written_reason(context, subscription, event.offset).await {
         request.reason = reason;
         return Ok(());
@@ -204,7 +205,8 @@ pub(super) async fn write_dead_letter(
         detail: &request.detail,
         event: &event.bytes,
     };
-    // Past the lease, another leader may deliver the event. A letter that came through later would be listed beside that.
+    // Once the lease expires, another leader may deliver the event. A late write would then list a delivered event as a
+    // dead letter.
     let mut role = context.partition.role();
     let paused = role.wait_for(|role| !matches!(role, Role::Leader { .. }));
     tokio::select! {
