@@ -103,19 +103,19 @@ impl OutageChange<'_> {
         match after {
             _ if before == after => {}
             Some(Outage::Down) => {
-                tracing::warn!(%subscription, %partition, pending, cause, "sink is down; holding its events and probing");
+                tracing::warn!(%subscription, %partition, pending, cause, "sink is down; queueing events until a probe succeeds");
             }
             Some(Outage::RejectsEverything) => {
-                tracing::warn!(%subscription, %partition, pending, cause, "sink rejects everything; holding its events and probing");
+                tracing::warn!(%subscription, %partition, pending, cause, "sink rejects every event; queueing events until a probe succeeds");
             }
             Some(Outage::Throttled) => {
-                tracing::debug!(%subscription, %partition, pending, cause, "sink asks for a slower pace; sending less");
+                tracing::debug!(%subscription, %partition, pending, cause, "sink is throttling requests; reducing the request rate");
             }
             None if before == Some(Outage::Throttled) => {
-                tracing::debug!(%subscription, %partition, pending, "sink takes events again");
+                tracing::debug!(%subscription, %partition, pending, "sink is accepting events again");
             }
             None => {
-                tracing::info!(%subscription, %partition, pending, "sink is up; delivering again, slowly at first");
+                tracing::info!(%subscription, %partition, pending, "sink has recovered; gradually resuming delivery");
             }
         }
     }

@@ -61,7 +61,7 @@ impl Default for Intervals {
 impl DeliveryContext {
     /// Monotonic milliseconds since delivery started.
     pub(crate) fn now_ms(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).expect("a process runs for less than eons")
+        u64::try_from(self.started.elapsed().as_millis()).expect("the uptime in milliseconds fits in a u64")
     }
 
     pub(crate) fn instant_of(&self, now_ms: u64) -> Instant {

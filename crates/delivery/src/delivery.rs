@@ -54,15 +54,15 @@ pub struct DeliveryParts {
 /// The reason a subscription change could not be confirmed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReconcileError {
-    #[error("partition {partition} did not confirm in time; it takes effect there later")]
+    #[error("partition {partition} did not confirm the change in time; it will take effect later")]
     Timeout { partition: PartitionId },
-    #[error("partition {partition} has no leader; it takes effect when there is one")]
+    #[error("partition {partition} has no leader; the change will take effect once one is elected")]
     NoLeader { partition: PartitionId },
-    #[error("{0}, which has not confirmed it; it takes effect there by itself")]
+    #[error("{0}, which has not confirmed the change; it will take effect automatically")]
     NotLocal(RouteError),
     #[error(
-        "partition {partition} goes on by earlier choices of types: it keeps at most 16, and takes a further one when \
-         the backlog has passed one"
+        "partition {partition} already has the maximum of 16 event type filters for this subscription; the change \
+         will take effect once the backlog for the oldest filter is delivered"
     )]
     Backlog { partition: PartitionId },
 }

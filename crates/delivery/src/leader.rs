@@ -402,11 +402,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_scope_that_failed_ends_after_its_command_or_when_it_is_cancelled() {
+    async fn failed_leader_waits_for_its_command_unless_cancelled() {
         let cancel = CancellationToken::new();
         let (mut commands, applied) = running();
         let mut end = Box::pin(commands.end(&cancel));
-        assert!((&mut end).now_or_never().is_none(), "the command is under way");
+        assert!((&mut end).now_or_never().is_none(), "the command is still in flight");
         applied.send(()).unwrap();
         end.await;
         let (mut commands, _never_applied) = running();

@@ -1,9 +1,9 @@
-//! Redrives: dead letters of one subscription go to its sink again, or are purged.
+//! Redrives, which resend a subscription's dead letters to its sink or purge them.
 //!
-//! A redrive is a part of the replicated state of the partition that stores the dead letters; the leader of that partition
-//! works on it. Letters are redriven in the order of the stream, one at a time of each key, page by page. Newer events of
-//! a key have passed long ago: a redriven event comes late. A letter that is taken leaves the list; one that is refused
-//! again, or fails alone too often, stays.
+//! A redrive is part of the dead-letter partition's replicated state, and that partition's leader runs it. Dead letters
+//! are sent page by page in stream order, one at a time per key. A redriven event arrives after newer events with the
+//! same key. An accepted dead letter is removed from the list. It stays if it is rejected again or keeps failing on a
+//! healthy sink.
 
 mod filter;
 mod letter;
@@ -17,17 +17,17 @@ use fanfare_partition::{CommandError, RedriveKind};
 pub use self::filter::DeadLetterFilter;
 pub(crate) use self::runner::run;
 
-/// A redrive to begin.
+/// A request to start a redrive.
 #[derive(Clone, Debug)]
 pub struct NewRedrive {
-    /// Made by the caller, so that a repeat begins nothing new.
+    /// Chosen by the caller, which makes retries idempotent.
     pub id: RedriveId,
     pub subscription: SubscriptionId,
     pub kind: RedriveKind,
     pub filter: DeadLetterFilter,
 }
 
-/// Reason why a redrive was not started or cancelled.
+/// An error starting or cancelling a redrive.
 #[derive(Debug, thiserror::Error)]
 pub enum RedriveError {
     #[error(transparent)]

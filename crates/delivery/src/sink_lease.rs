@@ -1,7 +1,9 @@
-//! Leases: a place within a sink's limits, which one node holds at another for one request (Gray and Cheriton, 1989).
+//! Sink leases (Gray and Cheriton, 1989). A lease lets a node send one request within limits that another node
+//! enforces.
 //!
-//! The holder repeats its request for as long as it waits or sends, and releases the lease afterwards. A lease whose holder is
-//! silent expires. Leases are in the leader's memory alone: a new leader does not count the requests that are under way.
+//! The holder renews the lease while it waits or sends, and releases it afterwards. A lease that is not renewed
+//! expires. Leases exist only in the leader's memory, so a new leader does not count requests that are already in
+//! flight.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -26,16 +28,16 @@ use tokio_util::{
 
 use crate::sink_pool::{OpenSink, SinkPool};
 
-/// Time between two requests of a holder.
+/// The interval at which a holder renews its lease.
 const RENEWAL: Duration = Duration::from_millis(500);
-/// Time without a request after which a lease expires.
+/// How long a lease lasts without renewal.
 const TERM: Duration = Duration::from_secs(2);
-/// Leases of one partition that are granted or wait. A further one waits at its holder.
+/// The maximum number of granted and queued leases per partition. Further requests wait at their holders.
 const LEASES_MAX: usize = 16_384;
 
-/// The leases that this node asks others for.
+/// Requests leases from other nodes.
 pub(crate) struct LeaseHolder {
-    /// Begins at a random number: a leader may still know leases from before a restart.
+    /// Starts at a random value, because a leader may still hold leases from before this node restarted.
     next_number: AtomicU64,
     renewals: TaskTracker,
 }
@@ -71,7 +73,7 @@ impl LeaseHolder {
                     if leases.acquire(leader, lease, RENEWAL).await
                         && let Some(granted) = granted.take()
                     {
-                        // A caller that has gone has released the lease.
+                        // If the caller is gone, it has already released the lease.
                         let _is_heard = granted.send(());
                     }
                     sleep_until(next).await;
@@ -81,14 +83,14 @@ impl LeaseHolder {
             leases.release(leader, lease, RENEWAL).await;
         });
         if is_granted.await.is_err() {
-            // The runtime stops.
+            // The runtime is shutting down.
             std::future::pending::<()>().await;
         }
         held
     }
 }
 
-/// Grants leases to the nodes that take this one for the partition's leader, until the replica stops.
+/// Grants leases to nodes that consider this node the partition leader, until the replica stops.
 pub(crate) async fn grant(catalog: &Catalog, sinks: &SinkPool, partition: &Partition) {
     let Some(leases) = partition.sink_leases() else { return };
     let mut renewals = BTreeMap::new();
@@ -107,7 +109,7 @@ pub(crate) async fn grant(catalog: &Catalog, sinks: &SinkPool, partition: &Parti
         let renewal = match (request.method, renewals.entry(key)) {
             (LeaseMethod::Acquire, Entry::Occupied(known)) => known.into_mut(),
             (LeaseMethod::Acquire, Entry::Vacant(new)) if has_room => {
-                // The holder repeats its request until this node knows the sink.
+                // The holder retries until the sink appears in this node's catalog.
                 let SinkLease { account, sink, .. } = request.lease;
                 let view = catalog.view();
                 let Some(sink) = view.account(account).and_then(|view| view.sinks.get(&sink)) else {
@@ -127,12 +129,12 @@ pub(crate) async fn grant(catalog: &Catalog, sinks: &SinkPool, partition: &Parti
             }
             (_, Entry::Vacant(_)) => continue,
         };
-        // A request that finds no room is repeated.
+        // If the channel is full, the holder retries.
         drop(renewal.try_send(request));
     }
 }
 
-/// One lease: waits for its turn, and keeps its place until `requests` end or pause for a term.
+/// Serves one lease. Waits for capacity, then holds it until `requests` closes or the lease expires.
 async fn keep(sink: &OpenSink, mut requests: mpsc::Receiver<LeaseRequest>) -> Option<Infallible> {
     let mut newest = requests.recv().await?;
     let mut turn = pin!(async {

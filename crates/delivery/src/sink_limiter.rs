@@ -1,4 +1,4 @@
-//! The limits of one sink as one node counts them: requests at once, and in a second.
+//! A sink's concurrency and rate limits, as enforced by one node.
 
 use std::sync::Arc;
 
@@ -9,29 +9,29 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// The part of a second's requests that may come at once after a pause: timers have milliseconds, and a high rate is to
-/// be reached.
+/// The burst size is the per-second rate divided by this. Timers have millisecond resolution, so high rates are
+/// unreachable without bursts.
 const BURST_PART: u32 = 10;
 
-/// Shared by all subscriptions and partitions of the sink. Its revisions share each count until one has another limit: requests
-/// under the earlier limit then end beside it.
+/// The limits shared by all of a sink's subscriptions and partitions. Sink revisions share each counter unless its
+/// limit changes. In that case, requests already in flight do not count against the new limit.
 pub(crate) struct SinkLimiter {
     pub(crate) concurrency_max: usize,
     has_own_limits: bool,
     permits: Arc<Semaphore>,
-    /// None: as many requests as come.
+    /// `None` if there is no rate limit.
     rate: Option<Arc<Rate>>,
 }
 
 struct Rate {
     per_second: u32,
     started: Instant,
-    /// The queue of this lock is the queue of the requests.
+    /// Requests queue on this lock.
     tokens: Mutex<TokenBucket>,
 }
 
 impl SinkLimiter {
-    /// `earlier` is that of the sink's revision before.
+    /// Creates a limiter. `earlier` is the limiter of the sink's previous revision.
     pub(crate) fn new(settings: &DeliverySettings, node_concurrency: usize, earlier: Option<&Self>) -> Self {
         let concurrency_max =
             settings.concurrency_max.map_or(node_concurrency, |max| node_concurrency.min(max as usize));
@@ -51,12 +51,12 @@ impl SinkLimiter {
         Self { concurrency_max, has_own_limits, permits, rate }
     }
 
-    /// False if the node's concurrency is the only limit.
+    /// Returns false if only the node's concurrency limit applies.
     pub(crate) fn has_own_limits(&self) -> bool {
         self.has_own_limits
     }
 
-    /// Requests that are under way, or about to be.
+    /// Returns the number of requests that are in flight or about to start.
     pub(crate) fn running(&self) -> usize {
         self.concurrency_max.saturating_sub(self.permits.available_permits())
     }
@@ -65,17 +65,17 @@ impl SinkLimiter {
         self.permits.clone().try_acquire_owned().ok()
     }
 
-    /// Waits for a place among the requests at once.
+    /// Waits for a concurrency permit.
     pub(crate) async fn enter(&self) -> OwnedSemaphorePermit {
         self.permits.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// Waits until the rate allows a request, and counts that request. Cancel safe.
+    /// Waits until the rate limit allows a request, and consumes a token. Cancel safe.
     pub(crate) async fn pace(&self) {
         let Some(rate) = &self.rate else { return };
         let mut tokens = rate.tokens.lock().await;
         let next = rate.started + tokens.next_at();
-        // A timer would wait for the end of this millisecond.
+        // Avoid the timer if possible, because it rounds up to the next millisecond.
         if next > Instant::now() {
             sleep_until(next).await;
         }
@@ -105,13 +105,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn rate_is_kept_and_reached() {
+    async fn rate_is_reached_but_not_exceeded() {
         assert_eq!(paced_ms(&limiter(1, 4, None), 5).await, 1_000);
-        assert_eq!(paced_ms(&limiter(1, 10_000, None), 11_000).await, 1_000, "a tenth comes at once");
+        assert_eq!(
+            paced_ms(&limiter(1, 10_000, None), 11_000).await,
+            1_000,
+            "a tenth of the rate is available as a burst"
+        );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn revision_goes_on_counting_unless_its_limit_is_another() {
+    async fn new_revision_keeps_counters_unless_the_limit_changes() {
         let first = limiter(1, 1, None);
         let _running = first.enter().await;
         first.pace().await;

@@ -1,8 +1,8 @@
-//! The right to one request to a sink, within the sink's limits of concurrency and rate.
+//! Permits to send one request within a sink's concurrency and rate limits.
 //!
-//! Several nodes send to one sink when a subscription receives the events of subaccounts, or dead letters are redriven. The limits
-//! that a sink sets itself hold for all of them together: the node that leads the account's partition counts, and the others
-//! take a [lease](crate::sink_lease) from it for each request.
+//! Several nodes send to the same sink when a subscription receives subaccount events or dead letters are redriven. A
+//! sink's own limits apply across all of them. The leader of the account's partition enforces the limits, and other
+//! nodes acquire a [lease](crate::sink_lease) from it for each request.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use crate::{
     sink_pool::OpenSink,
 };
 
-/// Longest wait for a leader before the directory is asked again.
+/// How long to wait for a leader before checking the directory again.
 const LEADER_WAIT: Duration = Duration::from_secs(1);
 
-/// Given back when dropped.
+/// A permit for one request, released on drop.
 pub(crate) struct SinkPermit {
     _of_node: OwnedSemaphorePermit,
     _lease: Option<HeldLease>,
@@ -33,11 +33,11 @@ pub(crate) struct SinkAdmission {
     pub(crate) leases: LeaseHolder,
 }
 
-/// The sink's limits allow a request; with a lease, if another node counts.
+/// Clearance to send one request. Holds a lease if another node enforces the limits.
 struct Turn(Option<HeldLease>);
 
 impl SinkPermit {
-    /// None if [`SinkAdmission::acquire`] may have to wait.
+    /// Returns a permit, or `None` if [`SinkAdmission::acquire`] might have to wait.
     pub(crate) fn try_acquire(sink: &OpenSink) -> Option<Self> {
         if sink.limiter.has_own_limits() {
             return None;
@@ -47,7 +47,7 @@ impl SinkPermit {
 }
 
 impl SinkAdmission {
-    /// Waits for a permit, in the order of the calls. Cancel safe.
+    /// Waits for a permit in FIFO order. Cancel safe.
     pub(crate) async fn acquire(&self, sink: &OpenSink) -> SinkPermit {
         let of_node = sink.limiter.enter().await;
         loop {
@@ -57,7 +57,7 @@ impl SinkAdmission {
         }
     }
 
-    /// None if the question has to be put to another leader.
+    /// Waits for clearance. Returns `None` if the caller must retry with another leader.
     async fn turn(&self, sink: &OpenSink) -> Option<Turn> {
         let here = async {
             sink.limiter.pace().await;
@@ -68,12 +68,12 @@ impl SinkAdmission {
         let role = *roles.borrow_and_update();
         let turn = async {
             match role {
-                // A damaged partition must not hold up the events of the others.
+                // A damaged partition must not block events from other partitions.
                 Role::Leader { .. } | Role::Failed => here.await,
                 Role::Follower { leader } => {
                     Some(Turn(Some(self.leases.acquire(&partition, leader, sink).await)))
                 }
-                // No role follows in a replica that was closed: the directory gets another one.
+                // A closed replica never changes role again. The directory replaces it.
                 Role::Unknown | Role::LeaseExpired { .. } => {
                     sleep(LEADER_WAIT).await;
                     None
@@ -87,7 +87,7 @@ impl SinkAdmission {
         }
     }
 
-    /// The partition whose leader counts the requests to the sink; none if this node counts for itself.
+    /// Returns the partition whose leader enforces the sink's limits, or `None` if this node enforces them locally.
     fn counting_partition(&self, sink: &OpenSink) -> Option<Partition> {
         let view = sink.limiter.has_own_limits().then(|| self.catalog.view())?;
         let index = *view.account(sink.account)?.account.shard.partitions.first()?;

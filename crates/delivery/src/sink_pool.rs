@@ -1,4 +1,4 @@
-//! The sinks that deliveries use: one instance of each on this node, with its permits.
+//! The pool of open sinks, with one instance and one set of permits per sink on this node.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -23,13 +23,13 @@ pub(crate) struct OpenSink {
     pub(crate) id: SinkId,
     pub(crate) account: AccountId,
     pub(crate) revision: u64,
-    /// The problem of a configuration of which no sink can be made: its subscriptions wait.
+    /// The sink, or the error from opening it. Its subscriptions wait until the configuration is fixed.
     pub(crate) sink: Result<Arc<dyn Sink>, String>,
     pub(crate) limiter: SinkLimiter,
     /// Shared by all subscriptions and partitions. Reset when the configuration or the timeout changes, but not
     /// for other delivery settings.
     pub(crate) breaker: Arc<SharedBreaker>,
-    /// The node's, with the settings of the sink.
+    /// The node's retry policy with the sink's overrides applied.
     pub(crate) retry: RetryPolicy,
     pub(crate) profile: DeliveryProfile,
     /// Shared by all sinks of the kind.
@@ -44,7 +44,7 @@ pub(crate) struct SinkPool {
     factory: Factory,
     options: Arc<DeliveryOptions>,
     sinks: Mutex<HashMap<SinkId, Arc<OpenSink>>>,
-    /// By the name of the kind.
+    /// Attempt metrics by sink kind.
     attempts: Mutex<BTreeMap<String, Arc<AttemptMetrics>>>,
 }
 
@@ -53,7 +53,7 @@ impl SinkPool {
         Self { recorder, factory, options, sinks: Mutex::default(), attempts: Mutex::default() }
     }
 
-    /// The sink as configured by `config`, opened unless it is open at this revision or a later one.
+    /// Returns the sink for `config`, opening it unless this or a later revision is already open.
     pub(crate) fn get(&self, config: &SinkConfiguration) -> Arc<OpenSink> {
         let mut sinks = self.sinks.lock();
         let earlier = sinks.get(&config.id);
@@ -67,14 +67,14 @@ impl SinkPool {
         opened
     }
 
-    /// Requests under way, of each sink that has any.
+    /// Returns the number of in-flight requests for each sink that has any.
     pub(crate) fn running_requests(&self) -> BTreeMap<SinkId, usize> {
         let sinks = self.sinks.lock();
         let running = sinks.iter().map(|(id, open)| (*id, open.limiter.running()));
         running.filter(|(_, requests)| *requests > 0).collect()
     }
 
-    /// Attempts by the kind of sink.
+    /// Returns the attempt metrics by sink kind.
     pub(crate) fn attempts(&self) -> BTreeMap<String, Arc<AttemptMetrics>> {
         self.attempts.lock().clone()
     }
@@ -120,11 +120,11 @@ impl SinkPool {
     }
 }
 
-/// The node's policy, with what the sink sets itself.
+/// Applies the sink's overrides to the node's retry policy.
 fn with_settings(of_node: &RetryPolicy, settings: &DeliverySettings) -> RetryPolicy {
     let max_ms = settings.retry_max_ms.unwrap_or(of_node.max_ms);
     RetryPolicy {
-        // A maximum below the node's first delay shortens that one, too.
+        // A maximum below the node's initial delay also lowers the initial delay.
         initial_ms: settings.retry_initial_ms.unwrap_or(of_node.initial_ms).min(max_ms),
         max_ms,
         attempts_max: settings.attempts_max.or(of_node.attempts_max),

@@ -1,6 +1,6 @@
-//! One subscription in one partition: the state machine behind its lock, and what its worker needs.
+//! One subscription in one partition: its state machine, the lock around it, and its worker's shared state.
 //!
-//! The lock is held briefly and never across an await. [`crate::leader::LeaderContext::update`] is the way in.
+//! The lock is held briefly and never across an await. Make changes through [`crate::leader::LeaderContext::update`].
 
 pub(crate) mod buffered_event;
 pub(crate) mod event;
@@ -38,7 +38,7 @@ use crate::{
     sink_pool::OpenSink,
 };
 
-/// Looks for dead letters from before, for each event of a window and for each parked key.
+/// The number of lookups of earlier dead letters allowed per window slot and per parked key.
 const LETTER_LOOKS: usize = 3;
 
 pub(crate) struct Subscription {
@@ -53,17 +53,17 @@ pub(crate) struct Subscription {
 pub(crate) struct Locked {
     pub(crate) machine: MachineSlot,
     pub(crate) attached_filters: AttachedFilters,
-    /// None until the catalog is known: before, nothing can be matched or read again.
+    /// `None` until the catalog is available. Nothing can be matched or reloaded before then.
     pub(crate) filters: Option<Arc<FilterHistory>>,
-    /// None while the catalog does not know the subscription.
+    /// `None` while the subscription is not in the catalog.
     pub(crate) sink: Option<Arc<OpenSink>>,
     pub(crate) worker_runs: bool,
     parked_key_room: ParkedKeyRoom,
-    /// Events whose dead letters are still looked for.
+    /// The remaining number of dead letter lookups.
     letter_looks: u32,
-    /// Boxed, since nearly every subscription has none.
+    /// Boxed because it is almost always empty.
     uncertain_letters: Option<Box<UncertainLetters>>,
-    /// The subscription is in the leader's progress queue.
+    /// Whether the subscription is in the leader's progress queue.
     pub(crate) progress_queued: bool,
 }
 
@@ -96,27 +96,31 @@ impl Subscription {
         Arc::new(Self { id, account, epoch, wake: Notify::new(), locked: Mutex::new(locked) })
     }
 
-    /// An earlier leader wrote dead letters without replicating that only for events of its window, those that it took in
-    /// since its last advance among them, and for the first events of parked keys: no backlog of millions is looked up,
-    /// and no event again and again.
+    /// Consumes one dead letter lookup, or returns false if none remain.
+    ///
+    /// An earlier leader can have unreplicated dead letters only for events in its window, including those admitted
+    /// since its last advance, and for the first event of each parked key. Limiting the lookups accordingly avoids
+    /// checking a large backlog or the same event repeatedly.
     pub(crate) fn take_letter_look(&self) -> bool {
         let looks = &mut self.lock().letter_looks;
         std::mem::replace(looks, looks.saturating_sub(1)) > 0
     }
 
-    /// The dead letter of an event may have been written: nobody has answered.
+    /// Records that a dead letter write for the event had an unknown outcome.
     pub(crate) fn add_uncertain_letter(&self, offset: Offset) {
         self.lock().uncertain_letters.get_or_insert_default().0.insert(offset);
     }
 
-    /// True once for an event whose dead letter may have been written. The caller looks for the letter: by the time of a
-    /// repeat, the stream may have forgotten the letter's identity.
+    /// Returns true, once, if the event's dead letter may have been written. The caller must look it up, because the
+    /// stream may no longer deduplicate a retry.
     pub(crate) fn take_uncertain_letter(&self, offset: Offset) -> bool {
         self.lock().uncertain_letters.as_mut().is_some_and(|letters| letters.0.remove(&offset))
     }
 
+    /// Checks that `epoch` can replace this subscription's epoch.
+    ///
     /// # Panics
-    /// If the epoch is not a later one: progress of this one would count again.
+    /// Panics unless `epoch` is later, because this epoch's progress would be counted twice.
     pub(crate) fn check_replaced_by(&self, epoch: u64) {
         let (id, own) = (self.id, self.epoch);
         assert!(epoch > own, "invariant violation: epoch {epoch} of subscription {id} replaces epoch {own}");
@@ -126,20 +130,20 @@ impl Subscription {
         DeliveryRoute { account: self.account, subscription: self.id, sink: sink.id }
     }
 
-    /// Requests may go out, and this is their sink.
+    /// Returns true if the subscription may send requests and `sink` is its current sink.
     pub(crate) fn sends_to(&self, sink: &Arc<OpenSink>) -> bool {
         let locked = self.lock();
         locked.machine.is_active() && locked.sink.as_ref().is_some_and(|own| Arc::ptr_eq(own, sink))
     }
 
-    /// For looking. Changes of the machine go through [`crate::leader::LeaderContext::update`], which wakes worker and
-    /// leader.
+    /// Locks the subscription for reading. Change the state machine through [`crate::leader::LeaderContext::update`],
+    /// which wakes the worker and the leader.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Locked> {
         self.locked.lock()
     }
 }
 
-/// Values from outside at one moment: the inputs of a state machine but for the circuit breaker.
+/// A snapshot of the state machine's inputs, excluding the circuit breaker.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InputValues {
     /// Monotonic.
@@ -149,14 +153,14 @@ pub(crate) struct InputValues {
 }
 
 impl Locked {
-    /// Frees the machine of a subscription that has nothing to do.
+    /// Frees the state machine if the subscription is idle.
     pub(crate) fn rest(&mut self) {
         if !self.worker_runs {
             self.machine.rest();
         }
     }
 
-    /// Runs a change of the machine with these values and the circuit breaker of the sink.
+    /// Applies a change to the state machine with these inputs and the sink's circuit breaker.
     pub(crate) fn run<R>(
         &mut self,
         values: InputValues,

@@ -103,7 +103,7 @@ impl<O: Owner> FairLimiter<O> {
             }
             state.wait(owner, amount)
         };
-        granted.await.expect("the limiter that this future holds has the other end")
+        granted.await.expect("this future keeps the limiter and its sender alive")
     }
 
     /// Returns true if a task is waiting for a permit for this owner.
@@ -155,7 +155,11 @@ impl<O: Owner> OwnerTable<O> {
 
     fn give_back(&mut self, owner: O, amount: usize) {
         let holding = self.holding(owner);
-        assert!(holding.held >= amount, "invariant violation: {amount} of {} are given back", holding.held);
+        assert!(
+            holding.held >= amount,
+            "invariant violation: released {amount}, but only {} is held",
+            holding.held
+        );
         holding.held -= amount;
         self.used -= amount;
         self.forget_if_idle(owner);
@@ -236,8 +240,10 @@ impl<O: Owner> FairPermit<O> {
     /// # Panics
     /// Panics if the permit holds less than `amount`.
     pub fn shrink(&mut self, amount: usize) {
-        self.amount =
-            self.amount.checked_sub(amount).expect("invariant violation: more is given back than taken");
+        self.amount = self
+            .amount
+            .checked_sub(amount)
+            .expect("invariant violation: released more than the permit holds");
         if amount > 0 {
             self.limiter.release(self.owner, amount);
         }

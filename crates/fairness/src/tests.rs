@@ -40,7 +40,7 @@ fn permit_grows_and_shrinks_within_the_share() {
 }
 
 #[tokio::test]
-async fn waiter_for_much_is_served_when_so_much_is_free() {
+async fn large_waiter_is_served_when_enough_is_free() {
     let limiter = FairLimiter::new(100, 60);
     let mut held = limiter.try_acquire(1, 50).expect("the first");
     let mut waiting = Box::pin(limiter.acquire_many(1, 30));
@@ -85,7 +85,7 @@ async fn owners_that_wait_take_turns() {
 }
 
 #[tokio::test]
-async fn waiter_that_leaves_costs_nobody_a_permit() {
+async fn cancelled_waiter_does_not_leak_a_permit() {
     let limiter = FairLimiter::new(2, 1);
     let held = limiter.try_acquire(1, 1).expect("the first");
     let mut leaving = Box::pin(limiter.acquire(1));

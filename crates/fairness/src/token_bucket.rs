@@ -20,7 +20,7 @@ impl TokenBucket {
     /// Panics if the rate or the burst is zero.
     #[must_use]
     pub fn new(per_second: u32, burst: u32) -> Self {
-        assert!(per_second > 0 && burst > 0, "{per_second} tokens a second, {burst} at once");
+        assert!(per_second > 0 && burst > 0, "rate ({per_second}/s) and burst ({burst}) must be positive");
         let interval = Duration::from_secs(1) / per_second;
         Self { interval, depth: interval * burst, full_at: Duration::ZERO }
     }
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn pause_is_worth_its_time_and_no_more_than_the_burst() {
+    fn idle_time_refills_tokens_up_to_the_burst() {
         let mut bucket = TokenBucket::new(10, 5);
         let mut taken_at = |now_ms| {
             let now = Duration::from_millis(now_ms);

@@ -37,7 +37,7 @@ fn retry_after_is_a_lower_bound_of_at_most_an_hour() {
 }
 
 #[test]
-fn probes_have_a_first_and_a_maximal_delay_of_their_own() {
+fn probes_use_their_own_initial_and_maximum_delay() {
     for (probes, least, most) in [(0, 250, 500), (1, 500, 1_000), (4, 4_000, 8_000), (9, 5_000, 10_000)] {
         assert_eq!(probe_delay_ms(&POLICY, probes, None, 0), least, "{probes} probes");
         assert_eq!(probe_delay_ms(&POLICY, probes, None, u64::MAX), most, "{probes} probes");

@@ -72,7 +72,7 @@ pub(crate) struct DeadLetterRecord<'a> {
 /// An error decoding a stored dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 enum DecodeError {
-    #[error("the dead letter has version {0}, this program reads version {VERSION}")]
+    #[error("the dead letter has version {0}, but this binary supports only version {VERSION}")]
     Version(u8),
     #[error("the dead letter has the unknown reason {0}")]
     Reason(u8),
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn stored_form_is_the_golden_one() {
+    fn encoding_matches_golden_bytes() {
         let expected = [
             "4646444c02",
             "d1d1d1d1d1d1d1d1d1d1d1d1d1d1d1d1",
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_letter_is_read_back_and_cut_or_foreign_bytes_are_refused() {
+    fn dead_letter_round_trips_and_rejects_invalid_bytes() {
         let bytes = Bytes::from(record().encode());
         let letter = DeadLetter::decode(&bytes).unwrap();
         assert_eq!((letter.reason, letter.attempts, letter.offset), ("attempts_exhausted", 10, Offset(258)));
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reason_is_read_back() {
+    fn every_reason_round_trips() {
         for number in 1..=u8::MAX {
             let Some(reason) = Reason::from_number(number) else { continue };
             let bytes = Bytes::from(DeadLetterRecord { reason, ..record() }.encode());

@@ -119,7 +119,7 @@ impl DeadLetterStream {
         let partitions = self.directory.partitions_of(Stream::DeadLetters);
         let count = partitions.len().max(1) as u64;
         let index = usize::try_from(KeyHash::of(&account.to_string()).0 % count);
-        let index = index.expect("a remainder of a length is an index");
+        let index = index.expect("the remainder is less than the length");
         partitions.get(index).copied().unwrap_or(PartitionId { stream: Stream::DeadLetters, index: 0 })
     }
 }

@@ -35,7 +35,7 @@ pub enum FilterRecordError {
     #[error("the filter has version {0}, but this binary supports only version {VERSION}")]
     Version(u16),
     /// Ignoring the expression would deliver events that the subscription excludes.
-    #[error("the filter has an expression, which this program cannot apply")]
+    #[error("the filter has an expression, which this binary does not support")]
     Expression,
     #[error(transparent)]
     Malformed(#[from] Malformed),
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn stored_form_is_the_golden_one() {
+    fn encoding_matches_golden_bytes() {
         let record = record(&[("order", None), ("refund", Some(0x12))], &["", "com.acme."]);
         let record = FilterRecord { repoint: 7, ..record };
         let golden = b"\x03\x00\x07\x00\x00\x00\x00\x00\x00\x00\
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn other_versions_and_expressions_are_refused() {
+    fn other_versions_and_expressions_are_rejected() {
         let mut bytes = record(&[("a", None)], &[]).encode().to_vec();
         *bytes.last_mut().unwrap() = 1;
         assert_eq!(FilterRecord::decode(&bytes), Err(FilterRecordError::Expression));
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn prefix_without_a_final_dot_is_refused() {
+    fn prefix_without_a_trailing_dot_is_rejected() {
         let bytes = record(&[], &["com.acme"]).encode();
         assert!(FilterRecord::decode(&bytes).is_err());
     }

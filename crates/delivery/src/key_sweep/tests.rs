@@ -74,7 +74,7 @@ fn a_pass_begins_at_its_first_key_and_ends_with_the_oldest() {
 }
 
 #[test]
-fn a_damaged_place_fails_the_keys_that_need_it_and_no_others() {
+fn damaged_range_fails_only_the_keys_that_need_it() {
     let mut log = Log::new(vec![1, 2, 3, 1, 2, 3]);
     log.damaged = 1..2;
     let found = log.sweep(&[scan(1, 0, true), scan(2, 1, true), scan(3, 2, true)], 1 << 20);

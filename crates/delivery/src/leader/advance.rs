@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn new_matches_go_at_once_and_other_subscriptions_take_turns_within_the_size_of_an_entry() {
+    fn advance_includes_all_new_matches_and_rotates_other_subscriptions() {
         let subscriptions: Vec<_> = (0..6).map(subscription).collect();
         for subscription in &subscriptions {
             hand_over(subscription, START);
@@ -268,7 +268,7 @@ mod tests {
         deliver_one(&subscriptions[4]);
         let waiting = first.unfit.into_iter().chain([subscriptions[4].clone()]);
         let second = AdvanceBatch::pack(waiting, values(), ROOM_FOR_THREE);
-        assert_eq!(numbers(&second.subscriptions), [2, 3, 5], "subscriptions that found no room come first");
+        assert_eq!(numbers(&second.subscriptions), [2, 3, 5], "subscriptions that did not fit come first");
         assert_eq!(numbers(&second.unfit), [4]);
         let delivered = second.cursors.iter().map(|cursor| cursor.settled.get(&Outcome::Delivered).copied());
         assert!(delivered.eq([Some(1); 3]));

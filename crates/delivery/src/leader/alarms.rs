@@ -57,13 +57,13 @@ impl LossAlarms {
                 tell(
                     ErrorCode::EXPIRING,
                     format!(
-                        "the oldest of {pending} pending events has used {threshold} % of its retention: {left} s are left"
+                        "the oldest of {pending} pending events has used {threshold}% of its retention period and expires in {left}s"
                     ),
                 );
             }
             // Expirations found by the first check happened under earlier leaders.
             if self.0.is_some() && expired > before.expired {
-                tell(ErrorCode::EXPIRED, format!("{expired} events have expired without a dead letter"));
+                tell(ErrorCode::EXPIRED, format!("{expired} events expired without being dead-lettered"));
             }
             if threshold > 0 || expired > 0 {
                 raised.insert(subscription.id, RaisedAlarm { threshold, expired });

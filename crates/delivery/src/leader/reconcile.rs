@@ -92,9 +92,9 @@ impl PartitionLeader {
                 (change, Err(CommandError::Refused(refusal))) => {
                     let (partition, subscription) = (self.context.partition.id(), change.subscription());
                     if refusal == Refusal::Filter {
-                        tracing::warn!(%partition, %subscription, "the partition keeps too many filters of the subscription; a change of types waits for the backlog");
+                        tracing::warn!(%partition, %subscription, "subscription has too many filters; deferring the event type change until the backlog drains");
                     } else {
-                        tracing::error!(%partition, ?change, %refusal, "a change of a subscription was refused; retrying in a second");
+                        tracing::error!(%partition, ?change, %refusal, "subscription change was rejected; retrying in a second");
                     }
                     self.pipeline.postponed.insert(subscription, Instant::now() + RETRY);
                 }

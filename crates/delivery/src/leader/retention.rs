@@ -86,7 +86,7 @@ impl PartitionLeader {
             tracing::warn!(
                 partition = %partition.id(),
                 length_ms,
-                "publish.dedup_bytes is too small for publish.dedup_window: older repeats are taken for new events"
+                "publish.dedup_bytes is too small for publish.dedup_window: older duplicates will be accepted as new events"
             );
         }
         self.trims.dedup_is_short = shortened.is_some();
@@ -128,7 +128,7 @@ impl PartitionLeader {
             }
             // A settlement below the target is not replicated yet. The next check retries.
             Err(CommandError::Refused(refusal)) => {
-                tracing::debug!(partition = %self.context.partition.id(), %refusal, "trim was refused; retrying with the next check");
+                tracing::debug!(partition = %self.context.partition.id(), %refusal, "trim was rejected; retrying at the next check");
                 Ok(())
             }
             Err(_) => Err(Exit::Failed),

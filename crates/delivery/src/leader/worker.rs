@@ -437,7 +437,7 @@ impl Worker {
 
     fn log_failed_read(&self, error: &ReadError) {
         let (subscription, partition) = (self.subscription.id, self.context.partition.id());
-        tracing::warn!(%subscription, %partition, %error, "failed to read events again; retrying in a second");
+        tracing::warn!(%subscription, %partition, %error, "failed to reload events; retrying in a second");
     }
 
     fn on(&mut self, event: SubscriptionEvent) {

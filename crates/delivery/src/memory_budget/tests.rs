@@ -50,7 +50,7 @@ async fn subscription_without_events_gets_one_while_others_of_its_account_hold_a
 }
 
 #[tokio::test]
-async fn memory_that_is_given_back_goes_to_those_who_wait_and_unused_turns_to_the_next() {
+async fn released_memory_and_unused_grants_go_to_waiters() {
     let budget = budget();
     let memory = budget.of(account(1));
     let mut held = copies(&memory);
@@ -69,7 +69,7 @@ async fn memory_that_is_given_back_goes_to_those_who_wait_and_unused_turns_to_th
 }
 
 #[test]
-fn event_larger_than_the_part_of_an_account_is_not_refused_for_ever() {
+fn event_larger_than_the_account_budget_is_eventually_admitted() {
     let budget = MemoryBudget::with_limits(1 << 20, 1 << 20);
     let memory = budget.of(account(1));
     let event = memory.try_hold(3 << 20, || Bytes::from(vec![0; 3 << 20]));
@@ -77,7 +77,7 @@ fn event_larger_than_the_part_of_an_account_is_not_refused_for_ever() {
 }
 
 #[test]
-fn an_account_parks_its_part_of_all_keys_and_each_further_subscription_a_few() {
+fn parked_keys_have_an_account_limit_and_a_subscription_minimum() {
     let budget = budget();
     let memory = budget.of(account(1));
     let parked = |room: &mut ParkedKeyRoom| (0..PARKED_KEYS_MAX).find(|&keys| !room.follow(keys));
@@ -92,7 +92,7 @@ fn an_account_parks_its_part_of_all_keys_and_each_further_subscription_a_few() {
 }
 
 #[test]
-fn ten_accounts_that_take_all_they_get_leave_the_next_its_part() {
+fn greedy_accounts_leave_memory_for_the_next_account() {
     let budget = budget();
     let greedy: Vec<_> = (0..10).map(|number| copies(&budget.of(account(number)))).collect();
     assert_eq!(copies(&budget.of(account(10))).len(), greedy[0].len());

@@ -1,4 +1,4 @@
-//! The dead letters that a redrive chooses, and their stored form.
+//! The filter that selects a redrive's dead letters, and its storage format.
 //!
 //! ```text
 //! version u8 = 1 | count u32, ids u128 | count u32, reasons u8 | from? u64 | before? u64
@@ -14,15 +14,15 @@ use crate::dead_letters::DeadLetter;
 
 const VERSION: u8 = 1;
 
-/// Selects dead letters: those that fit every part. Empty parts fit all.
+/// Selects the dead letters that match every field. An empty field matches all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeadLetterFilter {
-    /// The ids' numbers; 1,000 at most.
+    /// Dead letter ids as numbers, at most 1,000.
     pub ids: BTreeSet<u128>,
     pub reasons: BTreeSet<Reason>,
-    /// Given up at this time or later.
+    /// Matches events dead-lettered at or after this time.
     pub from: Option<Timestamp>,
-    /// Given up earlier.
+    /// Matches events dead-lettered before this time.
     pub before: Option<Timestamp>,
 }
 
@@ -30,7 +30,7 @@ impl DeadLetterFilter {
     /// Limit of [`Self::ids`].
     pub const IDS_MAX: usize = 1_000;
 
-    /// The filter of a redrive; none if this program cannot read it.
+    /// Returns the redrive's filter, or `None` if this binary cannot decode it.
     #[must_use]
     pub fn of(redrive: &Redrive) -> Option<Self> {
         Self::decode(&redrive.start.filter).ok()
@@ -64,8 +64,7 @@ impl DeadLetterFilter {
         out.finish()
     }
 
-    /// # Errors
-    /// If the bytes are malformed, or name a reason that this program does not know.
+    /// Decodes a filter. Fails if it is malformed or contains an unknown reason.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let malformed = Malformed("filter of dead letters");
         let mut fields = Reader::new(bytes, malformed.0);
@@ -89,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn choice_is_read_back_and_cut_bytes_are_refused() {
+    fn filter_round_trips_and_rejects_truncated_bytes() {
         let filter = DeadLetterFilter {
             ids: BTreeSet::from([1, u128::MAX]),
             reasons: BTreeSet::from([Reason::Rejected, Reason::Retention]),

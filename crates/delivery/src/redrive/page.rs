@@ -1,4 +1,4 @@
-//! One page of a redrive: its letters by key, and their fates.
+//! One page of a redrive: its dead letters grouped by key, and their results.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use crate::dead_letters::{LetterPage, StoredLetter};
 
-/// Fates of the letters of a page so far.
+/// The results collected so far for one page.
 #[derive(Default)]
 pub(super) struct Settled {
     settled: Mutex<SettledLetters>,
@@ -17,13 +17,13 @@ pub(super) struct Settled {
 pub(super) struct SettledLetters {
     /// Not yet replicated.
     pub(super) delivered: Vec<Offset>,
-    /// Number of the whole page.
+    /// The total for the whole page.
     pub(super) stayed: u64,
     /// Not yet replicated.
     pub(super) last_failure: Option<String>,
 }
 
-/// The letters of each key, in their order.
+/// Groups the dead letters by key, preserving their order.
 pub(super) fn key_queues(page: LetterPage) -> Vec<VecDeque<StoredLetter>> {
     let mut queues: BTreeMap<KeyHash, VecDeque<StoredLetter>> = BTreeMap::new();
     for letter in page.letters {
@@ -43,7 +43,7 @@ impl Settled {
         settled.last_failure = Some(failure);
     }
 
-    /// The delivered letters since the last call, ascending; the number of those that stay remains.
+    /// Returns the dead letters delivered since the last call, in offset order. Does not reset the `stayed` count.
     pub(super) fn take(&self) -> SettledLetters {
         let mut settled = self.settled.lock();
         let mut delivered = std::mem::take(&mut settled.delivered);

@@ -1,4 +1,4 @@
-//! Works on the redrives of one partition of `dead-letters` while this node leads it.
+//! Runs the redrives of one dead-letter partition while this node leads it.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -19,16 +19,16 @@ use crate::{
     leadership,
 };
 
-/// Interval between looks for redrives, besides those that are told.
+/// The interval at which to poll for redrives, in addition to notifications.
 const LOOK: Duration = Duration::from_secs(1);
-/// Interval at which the progress within a page is replicated, and a cancellation is noticed.
+/// The interval for replicating progress within a page and checking for cancellation.
 const PROGRESS: Duration = Duration::from_millis(200);
-/// Pause after a failure.
+/// The retry delay after a failure.
 const RETRY: Duration = Duration::from_secs(1);
-/// Redrives of a partition that are worked on at once; others wait.
+/// The maximum number of concurrent redrives per partition. Others wait.
 const AT_ONCE_MAX: usize = 16;
 
-/// Reason why the work on a redrive pauses.
+/// An error that interrupts a redrive.
 #[derive(Debug, thiserror::Error)]
 enum WorkError {
     #[error(transparent)]
@@ -39,7 +39,7 @@ enum WorkError {
     Choice(#[from] fanfare_codec::Malformed),
 }
 
-/// The work on one redrive.
+/// One running redrive.
 struct RedriveWork {
     context: Arc<DeliveryContext>,
     partition: Partition,
@@ -61,7 +61,7 @@ pub(crate) async fn run(context: Arc<DeliveryContext>, partition: Partition, can
     }
 }
 
-/// Ends when delivery drains, after the progress of each redrive is replicated.
+/// Runs the redrives until delivery drains and each one's progress is replicated.
 async fn work_on_all(context: &Arc<DeliveryContext>, partition: &Partition, term: u64) {
     let mut running = FuturesUnordered::new();
     let mut known = BTreeSet::new();
@@ -94,7 +94,7 @@ impl RedriveWork {
         {
             if let Err(error) = self.work_on_page(&redrive).await {
                 let (id, partition) = (self.id, self.partition.id());
-                tracing::warn!(redrive = %id, %partition, %error, "failed to go on with a redrive; retrying in a second");
+                tracing::warn!(redrive = %id, %partition, %error, "failed to continue a redrive; retrying in a second");
                 self.context.draining.run_until_cancelled(sleep(RETRY)).await;
                 break;
             }
@@ -130,7 +130,7 @@ impl RedriveWork {
         }
     }
 
-    /// Sends the letters of a page, one of each key at a time, and replicates their fates.
+    /// Sends a page of dead letters, one at a time per key, and replicates the results.
     async fn deliver(&self, redrive: &Redrive, page: LetterPage) -> Result<(), WorkError> {
         let (next, stop, settled) = (page.next, CancellationToken::new(), Settled::default());
         let sender = LetterSender {
@@ -175,7 +175,7 @@ impl RedriveWork {
         }
         let rest = settled.take();
         if stop.is_cancelled() {
-            // Letters that were taken leave the list; all others are sent again, or stay if the redrive is cancelled.
+            // Remove the accepted dead letters from the list. The rest are resent, or stay if the redrive is cancelled.
             return self.advance(redrive.position, SettledLetters { stayed: 0, ..rest }).await;
         }
         self.advance(next, rest).await

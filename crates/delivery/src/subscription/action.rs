@@ -1,4 +1,4 @@
-//! Choice of the actions besides attempts: reading, checking, and writing dead letters.
+//! Schedules the actions other than attempts: reads, schema checks and dead letter writes.
 
 use fanfare_partition::{Outcome, Reason};
 
@@ -10,13 +10,14 @@ use super::{
 };
 use crate::{backoff::probe_delay_ms, judgement::Allowed};
 
-/// Events of parked keys that one sweep reads.
+/// The maximum size of the parked events that one sweep reads.
 const SWEEP_BYTES_MAX: usize = 1 << 20;
-/// A failed write of a dead letter is repeated as a probe is that has failed so often.
+/// A failed dead letter write is retried after the delay of a probe that has failed this many times.
 const DEAD_LETTER_BACKOFF: u32 = 2;
 
 impl ReadAction {
-    /// Nothing that the read looks for is in memory: without one event, the subscription would not get on.
+    /// Returns true if none of the events this read is for are in memory, so the subscription needs one to make
+    /// progress.
     pub(crate) fn is_needed_by(&self, machine: &SubscriptionState) -> bool {
         match self {
             Self::Reload(_) => machine.window.len() == 0,
@@ -36,10 +37,10 @@ impl SubscriptionState {
         if self.is_held(inputs) {
             self.unload();
         }
-        // Retention does not wait for the next try of a delayed event.
+        // A delayed event expires without waiting for its next retry.
         let due = self.window.take_due(inputs.now_ms, self.expire_below);
         self.ready.extend(due.into_iter().map(Candidate::Window));
-        // Before the window fills again: a parked event takes up room, too.
+        // Do this before refilling the window, because parked events also use window capacity.
         self.promote_parked(inputs, actions);
         self.admit_backlog(inputs);
         if self.expires() {
@@ -58,9 +59,9 @@ impl SubscriptionState {
         actions.progressed |= self.has_unproposed_changes() || self.failures.is_unproposed(inputs.breaker);
     }
 
-    /// The dead letter could not be written: the event is held until it can. An event that retention overtakes is not
-    /// held over quota, which would keep the log from being trimmed, nor for want of disk space, as trimming alone may
-    /// free some.
+    /// Handles a failed dead letter write by holding the event for a retry. An event past its retention period is not
+    /// held if the cause is the quota or a full disk. Holding it would block trimming, which may be the only way to
+    /// free space.
     pub(super) fn on_dead_letter_failed(
         &mut self,
         request: DeadLetterRequest,
@@ -76,7 +77,8 @@ impl SubscriptionState {
         let delay_ms = probe_delay_ms(inputs.retry, DEAD_LETTER_BACKOFF, None, inputs.random);
         let retry_at_ms = inputs.now_ms + delay_ms;
         if !request.item.parked {
-            // The key is not parked: later events of the key may be settled already, and a parked key has none such.
+            // Do not park the key. Later events with this key may already be settled, which a parked key does not
+            // allow.
             if self.window.get(offset).is_some() {
                 self.window.set_busy(offset, false);
                 self.dead_letters.delay(request, retry_at_ms);
@@ -115,7 +117,7 @@ impl SubscriptionState {
         if !self.window.unloaded().is_empty() {
             return self.window.start_reload().map(ReadAction::Reload);
         }
-        // A window that takes events read ahead is always full, and would run dry during a read that waited for room.
+        // Read ahead even if the window is full. Otherwise it would run empty while waiting for the read.
         if !self.window.has_room(0, self.parked_keys.queued_or_busy()) && !self.position.has_read_ahead() {
             return None;
         }
@@ -123,7 +125,7 @@ impl SubscriptionState {
         Some(ReadAction::Backlog { from, end: inputs.fan_out_offset })
     }
 
-    /// Makes the first events of parked keys that are due candidates, or reads them.
+    /// Makes the first event of each due parked key a candidate, or schedules a read for it.
     fn promote_parked(&mut self, inputs: &Inputs<'_>, actions: &mut Actions) {
         let may_attempt = self.mode == Mode::Active
             && !matches!(inputs.breaker.allowed(inputs.now_ms), Allowed::Nothing { .. });
@@ -156,7 +158,11 @@ impl SubscriptionState {
         for candidate in std::mem::take(&mut self.ready) {
             match self.candidate_event(candidate).map(|event| event.offset) {
                 Some(offset) if offset < self.expire_below => {
-                    self.give_up(candidate, Reason::Retention, "retention came before delivery".to_owned());
+                    self.give_up(
+                        candidate,
+                        Reason::Retention,
+                        "the retention period ended before the event was delivered".to_owned(),
+                    );
                 }
                 Some(_) => self.ready.push_back(candidate),
                 None => {}
@@ -170,7 +176,7 @@ impl SubscriptionState {
         }
     }
 
-    /// Forgets the bytes of waiting events, if nothing is in flight.
+    /// Drops the bytes of waiting events if nothing is in flight.
     fn unload(&mut self) {
         if self.window.busy() > 0 || self.window.is_reloading() {
             return;

@@ -1,4 +1,4 @@
-//! Choice of the events of an attempt.
+//! Selects the events for an attempt.
 
 use fanfare_environment::{Bug, planted};
 use fanfare_model::KeyHash;
@@ -21,7 +21,8 @@ struct BatchRoom {
 }
 
 impl SubscriptionState {
-    /// An attempt is worth a permit of the sink. If only a pause of the sink forbids, a tick follows at its end.
+    /// Returns true if the worker should acquire a sink permit. If only a sink pause prevents that, schedules a tick
+    /// for the end of the pause.
     pub(crate) fn wants_attempt(&self, inputs: &Inputs<'_>, actions: &mut Actions) -> bool {
         let is_wanted = self.mode == Mode::Active && !self.ready.is_empty() && self.sendable() > 0;
         let allowed = self.allowed(inputs);
@@ -31,13 +32,14 @@ impl SubscriptionState {
         is_wanted && !matches!(allowed, Allowed::Nothing { .. })
     }
 
-    /// Events that may go out before a crash would repeat more than a window. The room in the window does not tell: the batch of
-    /// a parked key has events that are not in it.
+    /// Returns how many events can be sent before a crash could duplicate more than one window. This differs from the
+    /// window's free capacity, because a parked key's batch has events outside the window.
     fn sendable(&self) -> usize {
         self.options.window_events.saturating_sub(self.busy() + self.window.settled_unreplicated())
     }
 
-    /// A probe waits until the window is read again: parked keys, which are read sooner, would be probed for ever.
+    /// Returns what may be sent now. A probe waits until the window is reloaded. Otherwise parked keys, which are read
+    /// sooner, would be the only ones ever probed.
     fn allowed(&self, inputs: &Inputs<'_>) -> Allowed {
         match inputs.breaker.allowed(inputs.now_ms) {
             Allowed::OneProbe if self.window.awaits_reload() => Allowed::Nothing { until_ms: None },
@@ -71,8 +73,8 @@ impl SubscriptionState {
         self.dead_letters.write(actions);
     }
 
-    /// Puts a candidate first that is not of the key of the last failed probe, if there is one: any, at random. One
-    /// event that fails for ever would keep a healthy sink closed otherwise.
+    /// Moves a random candidate to the front, avoiding the key of the last failed probe if possible. Otherwise one
+    /// permanently failing event could block a healthy sink.
     fn choose_probe(&mut self, inputs: &Inputs<'_>) {
         let failed = inputs.breaker.last_failed_probe().filter(|failed| failed.subscription == self.id);
         let is_other = |(index, candidate): (usize, &Candidate)| {
@@ -82,11 +84,11 @@ impl SubscriptionState {
         let others: Vec<usize> = self.ready.iter().enumerate().filter_map(is_other).collect();
         if !others.is_empty() {
             let chosen = inputs.random % others.len() as u64;
-            self.ready.swap(0, others[usize::try_from(chosen).expect("an index of a list")]);
+            self.ready.swap(0, others[usize::try_from(chosen).expect("the index fits in a usize")]);
         }
     }
 
-    /// Events for one attempt, in order. They count as in flight.
+    /// Selects the events for one attempt, in order, and marks them as in flight.
     fn choose(&mut self, events_max: usize, abilities: Abilities) -> Vec<AttemptItem> {
         let mut items: Vec<AttemptItem> = Vec::new();
         let mut room = BatchRoom { events: events_max, bytes: abilities.batch_bytes_max };
@@ -120,7 +122,7 @@ impl SubscriptionState {
                 Candidate::Window(_) if abilities.keeps_key_order_in_batch => {
                     self.add_followers(key, abilities, &mut room, &mut items);
                 }
-                // With an outcome for each event, a later one could be delivered and not settled.
+                // With per-event outcomes, a later event could be delivered without being settled.
                 Candidate::Parked(key) if abilities.keeps_key_order_in_batch && abilities.atomic_batch => {
                     self.add_parked_followers(key, abilities, &mut room, &mut items);
                 }
@@ -130,7 +132,7 @@ impl SubscriptionState {
         items
     }
 
-    /// Lets events that wait behind one of the batch join the batch.
+    /// Adds events that are queued behind an event already in the batch.
     fn add_followers(
         &mut self,
         key: KeyHash,
@@ -145,7 +147,7 @@ impl SubscriptionState {
                 event.bytes.len() <= room.bytes
                     && !self.window.is_sent_alone(offset)
                     && !matches!(event.schema, SchemaCheck::Unchecked(_))
-                    // An event that must not be sent is given up when its own turn comes.
+                    // An unsendable event is dead-lettered when it reaches the head of its queue.
                     && refusal(event, abilities).is_none()
             });
             if !joins {
@@ -159,7 +161,7 @@ impl SubscriptionState {
         }
     }
 
-    /// Lets the events of a parked key that are in memory join the batch of the first one.
+    /// Adds a parked key's buffered events to the batch after its first event.
     fn add_parked_followers(
         &mut self,
         key: KeyHash,
@@ -182,7 +184,7 @@ impl SubscriptionState {
         self.parked_keys.update(key, |parked| parked.followers = items.len() - before);
     }
 
-    /// The outcome has to be about this event and no other.
+    /// Returns true if the event must be sent alone, so that the outcome can be attributed to it.
     fn goes_alone(&self, candidate: Candidate, abilities: Abilities) -> bool {
         match candidate {
             Candidate::Window(offset) => self.window.is_sent_alone(offset),
@@ -194,7 +196,7 @@ impl SubscriptionState {
         }
     }
 
-    /// The event of a candidate, unless the candidate is outdated.
+    /// Returns the candidate's event, or `None` if the candidate is stale.
     pub(super) fn candidate_event(&self, candidate: Candidate) -> Option<&BufferedEvent> {
         match candidate {
             Candidate::Window(offset) => self.window.get(offset),
@@ -202,7 +204,7 @@ impl SubscriptionState {
         }
     }
 
-    /// The candidate's event, now in flight.
+    /// Marks the candidate's event as in flight and returns it.
     pub(super) fn begin(&mut self, candidate: Candidate) -> Option<AttemptItem> {
         let event = self.candidate_event(candidate)?.clone();
         let parked = match candidate {
@@ -227,10 +229,10 @@ fn settle_sent_if_planted(state: &mut SubscriptionState, items: &[AttemptItem], 
     }
 }
 
-/// Reason why the event must not be sent to a sink of these abilities, if there is one.
+/// Returns the reason the event must not be sent to a sink with these abilities, if any.
 fn refusal(event: &BufferedEvent, abilities: Abilities) -> Option<GivenUp> {
     if let SchemaCheck::DeadLettered(reason) = event.schema {
-        return Some(GivenUp { reason, detail: "the dead letter is written already".to_owned() });
+        return Some(GivenUp { reason, detail: "the event was already dead-lettered".to_owned() });
     }
     if let Some(detail) = size_violation(&event.bytes, abilities) {
         return Some(GivenUp { reason: Reason::TooLarge, detail });

@@ -1,4 +1,4 @@
-//! A matched event in memory, and its way through an attempt or to the dead letters.
+//! A matched event in memory, and its state during an attempt or a dead letter write.
 
 use std::sync::Arc;
 
@@ -8,10 +8,10 @@ use fanfare_partition::Reason;
 
 use crate::filter::SchemaPin;
 
-/// Below this size a copy costs less than it may save.
+/// Events below this size are always copied, because the copy is cheap.
 const COPIED_BYTES: usize = 64 << 10;
 
-/// A matched event. The bytes are [`detached`] from the chunk read from the log, and hold their part of the memory budget.
+/// A matched event. Its bytes are [`detached`] from the log chunk and count against the memory budget.
 #[derive(Clone, Debug)]
 pub(crate) struct BufferedEvent {
     pub(crate) offset: Offset,
@@ -26,7 +26,7 @@ impl BufferedEvent {
         EventSummary { key: self.key, append_time: self.append_time }
     }
 
-    /// The result of its [`SchemaCheck`]. Costly: validates the event's data.
+    /// Runs the event's [`SchemaCheck`] and returns the result. This is expensive because it validates the data.
     pub(crate) fn checked_schema(&self) -> SchemaCheck {
         match &self.schema {
             SchemaCheck::Unchecked(None) => SchemaCheck::Passed(None),
@@ -51,14 +51,14 @@ pub(crate) struct EventSummary {
 /// State of the check against the schema version that the subscription pins.
 #[derive(Clone, Debug)]
 pub(crate) enum SchemaCheck {
-    /// The check is made outside of locks, before the first attempt. Without a pin it finds out only if an earlier leader
-    /// wrote the event's dead letter.
+    /// Not checked yet. The check runs outside locks before the first attempt. Without a pin, it only looks for a dead
+    /// letter written by an earlier leader.
     Unchecked(Option<Arc<SchemaPin>>),
     /// The event is delivered with this `dataschema`, or with its own.
     Passed(Option<Arc<str>>),
     /// The reason why the event must not be delivered.
     Failed(Arc<str>),
-    /// An earlier leader wrote the event's dead letter and could not replicate that.
+    /// An earlier leader wrote the event's dead letter but did not replicate the settlement.
     DeadLettered(Reason),
 }
 
@@ -67,21 +67,21 @@ impl SchemaCheck {
         if pin.is_some() { Self::Unchecked(pin) } else { Self::Passed(None) }
     }
 
-    /// As [`Self::of`], of an event that may have a dead letter.
+    /// Like [`Self::of`], for an event that may already have a dead letter.
     pub(crate) fn of_inherited(pin: Option<Arc<SchemaPin>>) -> Self {
         Self::Unchecked(pin)
     }
 }
 
-/// One event in flight to the sink or to the dead letters.
+/// An event that is being sent to the sink or written as a dead letter.
 #[derive(Clone, Debug)]
 pub(crate) struct AttemptItem {
     pub(crate) event: BufferedEvent,
-    /// The event is the first of a parked key, not one of the window.
+    /// Whether the event belongs to a parked key rather than the window.
     pub(crate) parked: bool,
 }
 
-/// An event given up: written to the dead letters before it is settled.
+/// A request to write a dead letter. The event is settled after the write.
 #[derive(Clone, Debug)]
 pub(crate) struct DeadLetterRequest {
     pub(crate) item: AttemptItem,
@@ -90,8 +90,8 @@ pub(crate) struct DeadLetterRequest {
     pub(crate) attempts: u32,
 }
 
-/// Bytes of an event for as long as its delivery takes: in memory of their own, or one small event would keep the
-/// whole chunk in memory. Only a large event that is most of the chunk shares it.
+/// Copies an event's bytes so that a small event does not keep the whole chunk in memory. A large event that makes up
+/// most of the chunk shares the chunk instead.
 pub(crate) fn detached(bytes: &Bytes, chunk_bytes: usize) -> Bytes {
     if bytes.len() >= COPIED_BYTES && bytes.len() >= chunk_bytes / 2 {
         return bytes.clone();

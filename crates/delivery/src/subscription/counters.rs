@@ -1,7 +1,7 @@
-//! One subscription's counts of matched and settled events. Pure.
+//! A subscription's counters of matched and settled events.
 //!
-//! `live` is the truth on this node, `replicated` is applied by the partition's state machine; the difference goes
-//! into the next advance.
+//! `live` holds this node's current values, and `replicated` holds those that the partition's state machine has
+//! applied. The next advance carries the difference.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub(crate) struct ProgressCounters {
     proposed: Option<ProposedProgress>,
 }
 
-/// An advance on its way to the partition's state machine.
+/// An advance that was proposed but not applied yet.
 #[derive(Clone, Debug)]
 struct ProposedProgress {
     /// The replicated counters once the advance is applied.
@@ -36,8 +36,8 @@ impl ProgressCounters {
         *self.live.settled.entry(outcome).or_default() += count;
     }
 
-    /// Adds up at any moment: a subscription that reads by itself may settle an event just before the fan-out counts
-    /// the event as matched.
+    /// Returns the current counters, adjusted so that they always add up. A lagging subscription can settle an event
+    /// just before the fan-out counts it as matched.
     pub(crate) fn live(&self) -> Counters {
         let mut live = self.live.clone();
         live.matched = live.matched.max(live.settled.values().sum());
@@ -52,12 +52,12 @@ impl ProgressCounters {
         self.live == self.replicated
     }
 
-    /// The counts, if they are replicated and no advance is in flight.
+    /// Returns the counters if they are fully replicated and no advance is in flight.
     pub(super) fn idle(&self) -> Option<&Counters> {
         (self.proposed.is_none() && self.is_replicated()).then_some(&self.live)
     }
 
-    /// A change is neither replicated nor proposed.
+    /// Returns true if a change is neither replicated nor proposed.
     pub(crate) fn has_unproposed_changes(&self) -> bool {
         self.live != *self.newest_proposed()
     }
@@ -72,11 +72,11 @@ impl ProgressCounters {
         self.proposed.as_ref().map_or(0, |proposed| proposed.settled)
     }
 
-    /// The difference that is not replicated: newly matched, newly settled. `settled` is the number of settled events
-    /// that occupy the window.
+    /// Starts an advance and returns the newly matched and newly settled counts. `settled` is the number of settled
+    /// events that still occupy the window.
     ///
     /// # Panics
-    /// If an advance is in flight already.
+    /// Panics if an advance is already in flight.
     pub(crate) fn propose(&mut self, settled: usize) -> (u64, BTreeMap<Outcome, u64>) {
         assert!(
             self.proposed.is_none(),
@@ -92,10 +92,10 @@ impl ProgressCounters {
         (matched, newly_settled)
     }
 
-    /// The proposed advance is applied. Settled events that it covered.
+    /// Marks the proposed advance as applied and returns the number of settled events it covered.
     ///
     /// # Panics
-    /// If none is in flight.
+    /// Panics if no advance is in flight.
     pub(crate) fn applied(&mut self) -> usize {
         let applied = self.proposed.take().expect("only a proposed advance is applied");
         assert!(

@@ -1,4 +1,4 @@
-//! The replicated part of a subscription's state, and the memory that its replication frees.
+//! The replicated part of a subscription's state. Replicating it frees window capacity.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use fanfare_partition::{Outcome, Reason, RecordChange, SinkOutage};
 
 use super::{event::Inputs, parked_keys::ParkedChanges, state::SubscriptionState};
 
-/// Encoded sizes: a cursor's fixed part, an offset of the window, a parked key, the key of a released one.
+/// The encoded sizes of a cursor's fixed fields, a window offset, a parked key and a released key.
 const CURSOR_BYTES: usize = 160;
 const OFFSET_BYTES: usize = 8;
 const PARKED_BYTES: usize = 36;
@@ -20,16 +20,15 @@ pub(crate) struct Progress {
     pub(crate) matched_to: Option<Offset>,
     pub(crate) settled: BTreeMap<Outcome, u64>,
     pub(crate) record: Option<RecordChange>,
-    /// Events that were matched before a restart and are lost in a damaged part of the log; among `settled` as
-    /// cancelled.
+    /// Events matched before a restart and lost to log damage. They are included in `settled` as cancelled.
     pub(crate) lost: u64,
 }
 
 impl Progress {
-    /// Checks the progress before it leaves for an advance to `frontier`.
+    /// Validates the progress before it is added to an advance to `frontier`.
     ///
     /// # Panics
-    /// If the progress names an event that the frontier has not passed, or an event twice.
+    /// Panics if the progress lists an event twice, or one that the frontier has not passed.
     pub(crate) fn check(&self, frontier: Offset) {
         assert!(
             self.matched_to.is_none_or(|matched_to| matched_to <= frontier),
@@ -56,8 +55,8 @@ impl Progress {
 }
 
 impl SubscriptionState {
-    /// Progress to replicate with the frontier at `inputs.fan_out_offset`. Ends with
-    /// [`super::event::SubscriptionEvent::Advanced`], or the state is dropped.
+    /// Returns the progress to replicate with the frontier at `inputs.fan_out_offset`. The caller must follow up with
+    /// [`super::event::SubscriptionEvent::Advanced`] or drop the state.
     pub(crate) fn propose(&mut self, inputs: &Inputs<'_>) -> Progress {
         self.admit_backlog(inputs);
         let lost = self.settle_lost();
@@ -71,19 +70,19 @@ impl SubscriptionState {
         Progress { matched, matched_to, settled, record, lost }
     }
 
-    /// Half of the window waits for nothing but replication.
+    /// Returns true if half the window is only waiting for replication.
     pub(crate) fn needs_advance(&self) -> bool {
         let unproposed = self.window.settled_unreplicated() - self.counters.proposed_settled();
         unproposed * 2 >= self.options.window_events
     }
 
-    /// The fan-out matched an event that has to go into the advance that takes the frontier past the event.
+    /// Returns true if there is a match that must be in the advance that moves the frontier past it.
     pub(crate) fn has_unproposed_matches(&self) -> bool {
         self.counters.newly_matched() > 0 && !self.position.needs_join()
     }
 
-    /// Upper bound of the bytes that `count` events, just matched, add to the next advance. The fan-out handed `taken` of
-    /// them over; the others stay in the log, and only raise a counter.
+    /// Returns an upper bound on the bytes that `count` new matches add to the next advance. The fan-out handed over
+    /// `taken` of them. The rest stay in the log and only increment a counter.
     pub(crate) fn newly_matched_bytes(&self, count: usize, taken: usize) -> usize {
         if !self.has_unproposed_matches() {
             return 0;
@@ -96,7 +95,7 @@ impl SubscriptionState {
         fixed_bytes + taken * if may_be_parked { PARKED_BYTES } else { OFFSET_BYTES }
     }
 
-    /// A change is in no advance yet.
+    /// Returns true if a change has not been included in an advance yet.
     pub(crate) fn has_unproposed_changes(&self) -> bool {
         self.counters.has_unproposed_changes() || self.position.needs_join() && self.position.is_live()
     }
@@ -109,8 +108,8 @@ impl SubscriptionState {
         RecordChange { read_to, window, parked, released, outage }
     }
 
-    /// Events that are counted as pending and that neither the window nor a parked key has. Known of a subscription that is
-    /// live; always 0, but for events that were lost with a part of the log, until the next advance.
+    /// Returns the number of events counted as pending that are in neither the window nor a parked key. This is only
+    /// computed for a live subscription. It is 0 unless events were lost to log damage since the last advance.
     pub(crate) fn unaccounted(&self) -> u64 {
         if self.position.is_live() { self.counters.pending().saturating_sub(self.unsettled()) } else { 0 }
     }
@@ -126,7 +125,7 @@ impl SubscriptionState {
         if !self.position.has_reread_restored() {
             return 0;
         }
-        // The fan-out may be about to count an event that is in the window already: decided with the next advance.
+        // The fan-out may be about to count an event that is already in the window. If so, defer to the next advance.
         let Some(lost) = self.counters.pending().checked_sub(self.unsettled()) else { return 0 };
         self.position.forget_restored();
         if lost > 0 {
@@ -136,7 +135,7 @@ impl SubscriptionState {
     }
 }
 
-/// Upper bound of the encoded size of a change of a cursor's record.
+/// Returns an upper bound on the encoded size of a cursor update.
 fn change_bytes(window: usize, parked: usize, released: usize) -> usize {
     CURSOR_BYTES + window * OFFSET_BYTES + parked * PARKED_BYTES + released * RELEASED_BYTES
 }

@@ -1,4 +1,4 @@
-//! Dead letters of one subscription on their way to the stream. Pure.
+//! A subscription's queue of dead letters to write.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use super::{
     event::{Action, Actions},
 };
 
-/// Requests not yet begun, and requests of the window's events that failed and wait for another try.
+/// Writes that have not started, and failed writes for window events that are waiting to be retried.
 #[derive(Debug, Default)]
 pub(super) struct DeadLetterQueue {
     ready: VecDeque<DeadLetterRequest>,
@@ -33,14 +33,14 @@ impl DeadLetterQueue {
         self.delayed.push(DelayedRequest { retry_at_ms, request });
     }
 
-    /// Requests whose time to try again has come.
+    /// Removes and returns the requests that are due for a retry.
     pub(super) fn take_due(&mut self, now_ms: u64) -> impl Iterator<Item = DeadLetterRequest> {
         self.delayed
             .extract_if(.., move |delayed| delayed.retry_at_ms <= now_ms)
             .map(|delayed| delayed.request)
     }
 
-    /// Forgets the delayed requests: their events are attempted again.
+    /// Drops the delayed requests. Their events are attempted again.
     pub(super) fn drop_delayed(&mut self) {
         self.delayed.clear();
     }

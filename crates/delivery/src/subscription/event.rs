@@ -1,4 +1,4 @@
-//! Everything that can happen to a subscription, and the actions that may follow.
+//! The inputs and outputs of the subscription state machine.
 
 use fanfare_model::{KeyHash, Offset, Timestamp};
 use fanfare_partition::Reason;
@@ -7,17 +7,17 @@ use fanfare_sinks::{Abilities, Outcome};
 use super::buffered_event::{AttemptItem, BufferedEvent, DeadLetterRequest, EventSummary, SchemaCheck};
 use crate::{RetryPolicy, judgement::CircuitBreaker};
 
-/// Something that happened.
+/// An input to the state machine.
 #[derive(Debug)]
 pub(crate) enum SubscriptionEvent {
-    /// The fan-out matched an event that the subscription takes: see [`super::state::SubscriptionState::takes`].
+    /// The fan-out matched an event and handed it over. See [`super::state::SubscriptionState::takes`].
     Matched(BufferedEvent),
-    /// The same, and there is no memory for the event: the subscription reads it when there is.
+    /// The fan-out matched an event but had no memory for it. The subscription reads it from the log later.
     MatchedWithoutMemory {
         offset: Offset,
         summary: EventSummary,
     },
-    /// The fan-out matched an event that the subscription reads by itself.
+    /// The fan-out matched an event that the lagging subscription reads from the log itself.
     MatchedBehind(Offset),
     /// The sink has capacity for one attempt.
     PermitGranted(Abilities),
@@ -37,15 +37,15 @@ pub(crate) enum SubscriptionEvent {
     KeysScanned(Vec<ScannedKey>),
     /// [`Action::CheckSchemas`] is done.
     SchemasChecked(Vec<CheckedEvent>),
-    /// A read failed and nothing of it is used.
+    /// A read failed, and its result is discarded.
     ReadFailed(ReadAction),
-    /// A read ended early for want of memory.
+    /// A read stopped early because it ran out of memory.
     MemoryRefused,
-    /// There is memory to read on.
+    /// Memory is available for the next read.
     MemoryFreed,
     /// The dead letter is committed.
     DeadLetterWritten(DeadLetterRequest),
-    /// The dead letter could not be written; another try may succeed.
+    /// The dead letter could not be written. A retry may succeed.
     DeadLetterFailed {
         request: DeadLetterRequest,
         why: DeadLetterFailure,
@@ -53,27 +53,27 @@ pub(crate) enum SubscriptionEvent {
     PauseChanged {
         paused: bool,
     },
-    /// The sink is another one, or is configured anew.
+    /// The sink was replaced or reconfigured.
     SinkChanged,
-    /// The present sink takes the events below this offset; none is all.
+    /// The current sink receives only events below this offset. `None` means no limit.
     SinkEnds(Option<Offset>),
-    /// Retention wants everything below the offset settled: unsettled events become dead letters.
+    /// Events below this offset are past retention. Unsettled ones must be dead-lettered.
     ExpireBelow(Offset),
-    /// The time of the oldest unsettled event, which an earlier leader had matched.
+    /// The append time of the oldest unsettled event, which an earlier leader matched, was read.
     OldestRead {
         offset: Offset,
         append_time: Timestamp,
     },
-    /// The subscription is deleted: nothing starts any more.
+    /// The subscription was deleted, so no new work starts.
     Detached,
-    /// The progress proposed last is applied.
+    /// The last proposed progress was applied.
     Advanced,
-    /// Time passed, or an earlier event may have made something possible.
+    /// Time has passed, or an earlier input may have unblocked work.
     Tick,
 }
 
 impl SubscriptionEvent {
-    /// The event changes the replicated part of the state.
+    /// Returns true if the input changes the replicated state.
     pub(super) fn is_progress(&self) -> bool {
         match self {
             Self::Matched(_)
@@ -109,18 +109,18 @@ pub(crate) struct AttemptResult {
     pub(crate) outcome: Outcome,
 }
 
-/// Reason why a dead letter was not written.
+/// The reason a dead letter write failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DeadLetterFailure {
-    /// The dead letters of the account, or of all accounts, are at their limit.
+    /// The account or the whole stream has reached its dead letter quota.
     OverQuota,
     DiskFull,
-    /// No leader, an overload, an unknown outcome.
+    /// There is no leader, the node is overloaded, or the outcome is unknown.
     Unavailable,
 }
 
 impl DeadLetterFailure {
-    /// The reason to expire an event that retention overtakes; none if the event goes on to be held.
+    /// Returns the reason with which to expire an event that is past retention, or `None` to keep holding it.
     pub(super) fn reason_to_expire(self) -> Option<Reason> {
         match self {
             Self::OverQuota => Some(Reason::DeadLetterBudget),
@@ -138,7 +138,7 @@ pub(crate) struct UnloadedEvent {
     pub(crate) summary: Option<EventSummary>,
 }
 
-/// An event of the window that was looked for again.
+/// The result of reloading a window event.
 #[derive(Debug)]
 pub(crate) struct ReloadedEvent {
     pub(crate) offset: Offset,
@@ -148,9 +148,9 @@ pub(crate) struct ReloadedEvent {
 #[derive(Debug)]
 pub(crate) enum Reloaded {
     Loaded(BufferedEvent),
-    /// There was no memory for the event, nor is any later one loaded.
+    /// There was no memory for the event. No later event is loaded either.
     Left(EventSummary),
-    /// The event is not matched as it was.
+    /// The event no longer matches.
     Unmatched,
 }
 
@@ -163,11 +163,11 @@ impl Reloaded {
     }
 }
 
-/// A key's part of a scan.
+/// The scan result for one key.
 #[derive(Debug)]
 pub(crate) struct ScannedKey {
     pub(crate) key: KeyHash,
-    /// The next events of the key below `scanned_to`; a key that got no turn has none, and is where it was.
+    /// The key's next events below `scanned_to`. Empty, with the position unchanged, if the scan did not reach the key.
     pub(crate) events: Vec<BufferedEvent>,
     pub(crate) scanned_to: Offset,
     /// The log could not be read at `scanned_to`.
@@ -180,7 +180,7 @@ pub(crate) struct CheckedEvent {
     pub(crate) schema: SchemaCheck,
 }
 
-/// Values from outside that a decision depends on.
+/// External values that the state machine's decisions depend on.
 pub(crate) struct Inputs<'a> {
     /// Monotonic.
     pub(crate) now_ms: u64,
@@ -189,11 +189,11 @@ pub(crate) struct Inputs<'a> {
     pub(crate) random: u64,
     /// Circuit breaker of the sink, shared with its other subscriptions.
     pub(crate) breaker: &'a mut CircuitBreaker,
-    /// The sink's, or the node's while there is no sink.
+    /// The sink's retry policy, or the node's if there is no sink.
     pub(crate) retry: &'a RetryPolicy,
 }
 
-/// Work that the subscription's worker does; each ends with an event.
+/// Work for the subscription's worker. Each action completes with a [`SubscriptionEvent`].
 #[derive(Debug)]
 pub(crate) enum Action {
     /// Send the events to the sink. `probe` numbers the attempt if it is a probe of the circuit breaker.
@@ -212,19 +212,19 @@ pub(crate) enum Action {
 pub(crate) enum ReadAction {
     /// Read matching events within `from..end`.
     Backlog { from: Offset, end: Offset },
-    /// Read these events, ascending, or as many as there is memory for. Those without a summary get one in any case.
+    /// Reload these events in offset order, as far as memory allows. Missing summaries are always filled in.
     Reload(Vec<UnloadedEvent>),
-    /// Read the next matching events of these keys below `end`, about `bytes_max` of them in all. The keys ascend by
-    /// offset, but that the oldest may follow the newest.
+    /// Read the next matching events of these keys below `end`, about `bytes_max` in total. The keys ascend by offset,
+    /// possibly wrapping around from the newest to the oldest.
     ScanKeys { keys: Vec<KeyScan>, end: Offset, bytes_max: usize },
 }
 
-/// A key whose events are looked for.
+/// A key to scan for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeyScan {
     pub(crate) key: KeyHash,
     pub(crate) from: Offset,
-    /// Only the event at `from`: there is no use for the others before it is delivered.
+    /// Whether to read only the event at `from`, because later ones cannot be sent until it is delivered.
     pub(crate) first_only: bool,
 }
 
@@ -232,11 +232,11 @@ pub(crate) struct KeyScan {
 #[derive(Debug, Default)]
 pub(crate) struct Actions {
     pub(crate) work: Vec<Action>,
-    /// The worker has to run: it sends [`SubscriptionEvent::Tick`].
+    /// Whether the worker must run and send [`SubscriptionEvent::Tick`].
     pub(crate) run_worker: bool,
-    /// Progress has to be replicated, soon.
+    /// Whether there is progress to replicate.
     pub(crate) progressed: bool,
-    /// The subscription would read on if there were memory. Set by a tick.
+    /// Whether the next read is waiting for memory. Set by a tick.
     pub(crate) awaits_memory: bool,
     /// Time of the next tick if nothing happens before. Set by a tick.
     pub(crate) wake_at_ms: Option<u64>,

@@ -1,4 +1,5 @@
-//! Most subscriptions have nothing to do most of the time: an idle one keeps its counts and its place, and no state machine. Pure.
+//! A compact representation for idle subscriptions. Most subscriptions are idle most of the time, and then keep only
+//! their counters and log position.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -48,7 +49,7 @@ impl MachineSlot {
         machine
     }
 
-    /// Frees the machine if [`Self::wake`] can make its equal.
+    /// Frees the state machine if [`Self::wake`] can rebuild an identical one.
     pub(super) fn rest(&mut self) {
         if let Some(idle) = self.awake().and_then(IdleState::of) {
             *self = Self::Idle(idle);
@@ -62,7 +63,7 @@ impl MachineSlot {
         }
     }
 
-    /// Events that expired without a dead letter. Copies nothing of an idle subscription.
+    /// Returns the number of events that expired without a dead letter. This copies nothing for an idle subscription.
     pub(crate) fn expired(&self) -> u64 {
         let expired =
             |(outcome, count): (Outcome, u64)| if matches!(outcome, Outcome::Expired(_)) { count } else { 0 };
@@ -76,7 +77,7 @@ impl MachineSlot {
         self.mode() == Mode::Detached
     }
 
-    /// Requests may go out; the sink and the leader's lease have their own say.
+    /// Returns true if the subscription may send requests, subject to the sink's limits and the leader lease.
     pub(crate) fn is_active(&self) -> bool {
         self.mode() == Mode::Active
     }

@@ -1,6 +1,6 @@
-//! Order within a key: one event of a key at a time, later events wait in the key's queue. Pure.
+//! Per-key ordering. One event per key is released at a time, and later events wait in the key's queue.
 //!
-//! A key is known here only while it has an event in the window, and queues only while it has two or more.
+//! A key is tracked only while it has an event in the window, and has a queue only while it has two or more.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,7 +8,7 @@ use fanfare_model::{KeyHash, Offset};
 
 #[derive(Debug, Default)]
 struct KeyQueue {
-    /// Events that were let through and have not left: one, or the consecutive ones of one batch.
+    /// The number of released events that are not settled: one, or several consecutive events in one batch.
     released: usize,
     waiting: VecDeque<Offset>,
 }
@@ -19,7 +19,8 @@ pub(crate) struct KeyQueues {
 }
 
 impl KeyQueues {
-    /// True if the event may go at once; else it waits for [`Self::leave`] or [`Self::follow`] to return it.
+    /// Adds an event and returns true if it can be sent immediately. Otherwise, [`Self::leave`] or [`Self::follow`]
+    /// returns it later.
     pub(crate) fn enter(&mut self, key: KeyHash, offset: Offset) -> bool {
         let queue = self.queues.entry(key).or_default();
         if queue.released == 0 {
@@ -30,7 +31,7 @@ impl KeyQueues {
         false
     }
 
-    /// The next event of the key, let through together with the one before it.
+    /// Releases the key's next event so that it can be batched with the previous one.
     pub(crate) fn follow(&mut self, key: KeyHash) -> Option<Offset> {
         let queue = self.queues.get_mut(&key)?;
         let next = queue.waiting.pop_front()?;
@@ -38,10 +39,10 @@ impl KeyQueues {
         Some(next)
     }
 
-    /// An event that followed another one returns to the head of the queue.
+    /// Returns an event released by [`Self::follow`] to the head of the queue.
     ///
     /// # Panics
-    /// If the event did not follow another one.
+    /// Panics if the event did not follow another one.
     pub(crate) fn step_back(&mut self, key: KeyHash, offset: Offset) {
         let queue = self.queues.get_mut(&key).expect("an event that was let through has a queue");
         assert!(queue.released > 1, "invariant violation: the head of a key queue steps back");
@@ -49,7 +50,7 @@ impl KeyQueues {
         queue.waiting.push_front(offset);
     }
 
-    /// The first event that was let through is settled. The next one that may go, if it was the only one.
+    /// Records that the first released event is settled. If it was the only one, releases and returns the next.
     pub(crate) fn leave(&mut self, key: KeyHash) -> Option<Offset> {
         let queue = self.queues.get_mut(&key)?;
         assert!(queue.released > 0, "invariant violation: an event leaves a key queue that let none through");
@@ -69,7 +70,7 @@ impl KeyQueues {
         }
     }
 
-    /// The key's events leave the window.
+    /// Removes the key when its events leave the window.
     pub(crate) fn close(&mut self, key: KeyHash) {
         self.queues.remove(&key);
     }

@@ -1,4 +1,5 @@
-//! Position of a subscription in the log: live with the fan-out, or lagging behind it and reading by itself. Pure.
+//! A subscription's position in the log. It is either live, receiving events from the fan-out, or lagging and reading
+//! the log itself.
 
 use std::collections::VecDeque;
 
@@ -9,21 +10,23 @@ use super::buffered_event::BufferedEvent;
 
 pub(super) struct LogPosition {
     catch_up: CatchUp,
-    /// The fan-out counts events from here on; events below were counted by this subscription or long ago.
+    /// The fan-out counts matches from this offset. Earlier ones are counted by the subscription or were already
+    /// counted.
     fan_out_counts_from: Offset,
-    /// Set while the subscription starts in the past: events from here on that it reads itself are newly matched.
+    /// Set while a subscription that started in the past catches up. Events it reads from this offset count as new
+    /// matches.
     counts_from: Option<Offset>,
-    /// The replicated attachment still says that the subscription counts for itself.
+    /// Whether the replicated attachment still says that the subscription counts its own matches.
     needs_join: bool,
-    /// The cursor record was restored, and not all that it stands for has been read again.
+    /// Whether the cursor was restored and some of its events have not been reloaded yet.
     restored: bool,
-    /// No read starts before this, after one that failed.
+    /// The earliest time for the next read after a failed one.
     read_retry_at_ms: u64,
-    /// The last read ended early: what is in memory is settled before the next one.
+    /// Whether the last read ran out of memory. If so, the loaded events are settled before the next read.
     pub(super) lacks_memory: bool,
-    /// Events from here on are for another sink, and stay in the log until all before them are settled.
+    /// Events from this offset belong to another sink, and stay in the log until all earlier events are settled.
     pub(super) sink_end: Option<Offset>,
-    /// An event of the restored record, and its append time.
+    /// The offset and append time of an event in the restored cursor.
     pub(super) oldest_read: Option<(Offset, Timestamp)>,
 }
 
@@ -48,7 +51,7 @@ struct Backlog {
     /// Next offset to read.
     end: Offset,
     reading: bool,
-    /// With so few events read ahead the next read begins: half of the last read.
+    /// The next read starts when `read_ahead` shrinks to this length, which is half the last read.
     prefetch_at: usize,
     /// Append time of the last event known at `read_to`.
     append_time: Option<Timestamp>,
@@ -88,7 +91,7 @@ impl LogPosition {
         let counts_itself = attachment.matched_to.is_some();
         Self {
             catch_up,
-            // Until the join, the subscription counts everything by itself.
+            // The subscription counts its own matches until it joins the fan-out.
             fan_out_counts_from: if counts_itself {
                 Offset(u64::MAX)
             } else {
@@ -125,7 +128,7 @@ impl LogPosition {
         offset >= self.fan_out_counts_from
     }
 
-    /// The fan-out hands the event over.
+    /// Returns true if the fan-out should hand over the event at `offset`.
     pub(super) fn takes(&self, offset: Offset) -> bool {
         self.is_counted_by_fan_out(offset)
             && matches!(self.catch_up, CatchUp::Live { from } if offset >= from)
@@ -139,16 +142,16 @@ impl LogPosition {
         self.counts_from.is_some_and(|from| offset >= from)
     }
 
-    /// The event at `offset` found no room: the subscription lags from there on.
+    /// Starts lagging at `offset`, because that event did not fit.
     ///
     /// # Panics
-    /// If the fan-out did not hand the event over: a backlog would be forgotten.
+    /// Panics if the fan-out did not hand the event over, because an existing backlog would be lost.
     pub(super) fn lag_from(&mut self, offset: Offset, append_time: Timestamp) {
         assert!(self.takes(offset), "invariant violation: {offset} was not handed over by the fan-out");
         self.catch_up = CatchUp::Lagging(Backlog::at(offset, Some(append_time)));
     }
 
-    /// Reads up to the fan-out, if nothing remains before it.
+    /// Joins the fan-out if the subscription has caught up with it.
     pub(super) fn join_at(&mut self, fan_out_offset: Offset) {
         let CatchUp::Lagging(backlog) = &self.catch_up else { return };
         assert!(
@@ -173,12 +176,12 @@ impl LogPosition {
         self.needs_join
     }
 
-    /// Exclusive end of the events taken into the window or parked.
+    /// Returns the exclusive end of the events that were admitted to the window or parked.
     pub(super) fn read_to(&self, fan_out_offset: Offset) -> Offset {
         self.lagging_at().unwrap_or(fan_out_offset)
     }
 
-    /// First offset that may be unsettled and is not taken in, while the subscription lags.
+    /// If the subscription is lagging, returns the first offset that is not admitted yet and may be unsettled.
     pub(super) fn lagging_at(&self) -> Option<Offset> {
         self.backlog().map(Backlog::next)
     }
@@ -188,8 +191,8 @@ impl LogPosition {
         backlog.read_ahead.front().map(|event| event.append_time).or(backlog.append_time)
     }
 
-    /// Exclusive end of the matched and counted events to replicate, while the subscription counts for itself. The
-    /// last one joins the fan-out.
+    /// While the subscription counts its own matches, returns the exclusive end of the counted events to replicate. The
+    /// final proposal joins the fan-out.
     pub(super) fn propose_matched_to(&mut self, fan_out_offset: Offset) -> Option<Offset> {
         if !self.needs_join {
             return None;
@@ -200,7 +203,7 @@ impl LogPosition {
         Some(matched_to)
     }
 
-    /// Offset to read from, if the subscription lags and has used up half of what was read.
+    /// Returns the offset to read from if the subscription is lagging and has consumed half of its last read.
     pub(super) fn start_read(&mut self, fan_out_offset: Offset) -> Option<Offset> {
         let CatchUp::Lagging(backlog) = &mut self.catch_up else { return None };
         if backlog.read_ahead.len() > backlog.prefetch_at || backlog.reading || backlog.end >= fan_out_offset
@@ -211,7 +214,7 @@ impl LogPosition {
         Some(backlog.end)
     }
 
-    /// Matching events up to `end` were read.
+    /// Records the matching events read up to `end`.
     pub(super) fn read(&mut self, events: Vec<BufferedEvent>, end: Offset) {
         let CatchUp::Lagging(backlog) = &mut self.catch_up else { return };
         assert!(
@@ -236,7 +239,7 @@ impl LogPosition {
         }
     }
 
-    /// The event of [`Self::next_read_ahead`] found no room.
+    /// Puts back an event from [`Self::next_read_ahead`] that did not fit in the window.
     pub(super) fn return_read_ahead(&mut self, event: BufferedEvent) {
         if let CatchUp::Lagging(backlog) = &mut self.catch_up {
             backlog.append_time = Some(event.append_time);
@@ -259,7 +262,7 @@ impl LogPosition {
         self.read_retry_at_ms
     }
 
-    /// Forgets the events read ahead; they are read again later.
+    /// Drops the read-ahead events. They are read again later.
     pub(super) fn drop_read_ahead(&mut self) {
         if let CatchUp::Lagging(backlog) = &mut self.catch_up
             && !backlog.reading
@@ -269,7 +272,7 @@ impl LogPosition {
         }
     }
 
-    /// Everything that a restored cursor record stands for has been read again.
+    /// Returns true once all events in a restored cursor have been reloaded.
     pub(super) fn has_reread_restored(&self) -> bool {
         self.restored && self.is_live()
     }

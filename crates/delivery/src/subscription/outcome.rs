@@ -1,4 +1,4 @@
-//! Consequences of the outcomes of an attempt: delivered, parked, held, given up.
+//! Applies an attempt's outcomes. Each event is delivered, parked, held or dead-lettered.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
     judgement::{History, KeySource, Pause, Rejections, Verdict, judge_and_record},
 };
 
-/// Reason why later events of a key in the same batch cannot be judged by their own outcome alone.
+/// What happened to an earlier event with the same key in the batch, which affects how later events are handled.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Earlier {
     GivenUp,
@@ -26,8 +26,8 @@ enum Earlier {
 }
 
 impl SubscriptionState {
-    /// Like [`Self::finish`], for a sink whose outcome covers the whole batch: a failure does not tell which event is
-    /// at fault, so that nothing is judged and each event is attempted alone.
+    /// Like [`Self::finish`], for a sink that returns one outcome per batch. A failure does not identify the event at
+    /// fault, so each event is retried alone before it is classified.
     pub(super) fn finish_atomic(&mut self, results: Vec<AttemptResult>, inputs: &mut Inputs<'_>) {
         let failed = |result: &AttemptResult| {
             matches!(result.outcome, Outcome::Retry { .. } | Outcome::Rejected { .. })
@@ -36,7 +36,7 @@ impl SubscriptionState {
         if results.iter().all(|result| Some(result.item.event.key) == first_key)
             || !results.iter().all(failed)
         {
-            // The first event of a single key is tried again alone, whichever is at fault.
+            // With a single key, its first event is retried alone whichever event is at fault.
             self.finish(results, inputs);
             return;
         }
@@ -64,7 +64,7 @@ impl SubscriptionState {
         }
     }
 
-    /// Judges the outcomes of an attempt, in their order.
+    /// Classifies and applies an attempt's outcomes in order.
     pub(super) fn finish(&mut self, results: Vec<AttemptResult>, inputs: &mut Inputs<'_>) {
         let mut earlier: Vec<(KeyHash, Earlier)> = Vec::new();
         let mut stepping_back = Vec::new();
@@ -73,7 +73,7 @@ impl SubscriptionState {
         for (index, AttemptResult { item, outcome }) in results.into_iter().enumerate() {
             let key = item.event.key;
             let before = earlier.iter().rev().find(|(other, _)| *other == key).map(|(_, why)| *why);
-            // At most one event of a key is given up or fails at a time.
+            // At most one event per key fails or is dead-lettered at a time.
             if before == Some(Earlier::Failed)
                 || before.is_some() && !matches!(outcome, Outcome::Delivered { .. })
             {
@@ -97,14 +97,14 @@ impl SubscriptionState {
             }
         }
         inputs.random = random;
-        // Once for the attempt, and after its deliveries: each of these closes the breaker.
+        // Do this once per attempt and after its deliveries, because each delivery closes the breaker.
         if let Some(after) = throttled {
             pause(after, inputs).throttle(inputs.breaker);
         }
         self.step_back(stepping_back);
     }
 
-    /// Judges one outcome, and acts on the verdict.
+    /// Classifies one outcome and acts on the result.
     fn judge(&mut self, item: AttemptItem, outcome: &Outcome, inputs: &mut Inputs<'_>) -> Verdict {
         let history = self.history(&item, outcome, inputs);
         let verdict = judge_and_record(&history, outcome, inputs.retry, inputs.random, inputs.breaker);
@@ -155,7 +155,7 @@ impl SubscriptionState {
         }
     }
 
-    /// Events of other keys than the item's are unsettled, or may be.
+    /// Returns true if events with other keys may be unsettled.
     fn has_other_keys(&self, item: &AttemptItem) -> bool {
         let key = item.event.key;
         let parked = self.parked_keys.len() - usize::from(self.parked_keys.get(key).is_some());
@@ -165,7 +165,7 @@ impl SubscriptionState {
             || self.window.unsettled().any(|event| event.key != key)
     }
 
-    /// These events, in order, wait again behind earlier ones of their keys that were begun with them.
+    /// Requeues these events, in order, behind the earlier events that they were batched with.
     fn step_back(&mut self, items: Vec<AttemptItem>) {
         for item in items.into_iter().rev() {
             if self.window.get(item.event.offset).is_some() {
@@ -175,25 +175,25 @@ impl SubscriptionState {
         }
     }
 
-    /// Gives up an event in flight, without an attempt.
+    /// Dead-letters an in-flight event without attempting it.
     pub(super) fn refuse(&mut self, item: AttemptItem, reason: Reason, detail: String) {
         let attempts = self.attempts(&item);
         self.dead_letters.push(DeadLetterRequest { item, reason, detail, attempts });
     }
 
-    /// Gives up an event whose attempt has just failed.
+    /// Dead-letters an event whose attempt has just failed.
     fn give_up_after_attempt(&mut self, item: AttemptItem, reason: Reason) {
         let (attempts, detail) = (self.attempts(&item) + 1, self.failures.last_failure.clone());
         self.dead_letters.push(DeadLetterRequest { item, reason, detail, attempts });
     }
 
-    /// Failed attempts of the item before the one that has just ended.
+    /// Returns the item's number of failed attempts, excluding the one that just ended.
     fn attempts(&self, item: &AttemptItem) -> u32 {
         let parked = item.parked.then(|| self.parked_keys.get(item.event.key)).flatten();
         parked.map_or(0, |parked| parked.failures.attempts)
     }
 
-    /// The event may be attempted again as if it had not been.
+    /// Makes the event a candidate again without counting the attempt.
     fn put_back(&mut self, item: &AttemptItem, now_ms: u64) {
         if item.parked {
             self.parked_keys.update(item.event.key, |parked| {
@@ -202,7 +202,7 @@ impl SubscriptionState {
         } else if self.window.get(item.event.offset).is_some() {
             self.window.set_busy(item.event.offset, false);
             self.ready.push_back(Candidate::Window(item.event.offset));
-            // The key's queue stays closed: later events of the key wait for this one.
+            // The key's queue stays blocked, so later events wait for this one.
             release_next_if_planted(self, item.event.key);
         }
     }
@@ -231,7 +231,7 @@ impl SubscriptionState {
         });
     }
 
-    /// The event was rejected, and nothing proves yet that the event is at fault.
+    /// Holds a rejected event while there is no evidence that the event, rather than the sink, is at fault.
     fn hold_rejected(&mut self, item: &AttemptItem, history: &History, inputs: &Inputs<'_>) {
         let attempts = self.attempts(item) + 1;
         let retry_at_ms = inputs.now_ms + retry_delay_ms(inputs.retry, attempts, None, inputs.random);
@@ -244,8 +244,8 @@ impl SubscriptionState {
         });
     }
 
-    /// The sink is down. A probe's key leaves the window, so that the next events get into it and any key is probed in
-    /// the end. No attempt is counted.
+    /// Holds an event while the sink is down, without counting the attempt. A probe's key is moved out of the window,
+    /// so that later events can enter and every key is eventually probed.
     fn hold(&mut self, item: &AttemptItem, is_probe: bool, inputs: &Inputs<'_>) {
         if is_probe {
             let delay_ms = retry_delay_ms(inputs.retry, 1, None, inputs.random);
@@ -255,8 +255,8 @@ impl SubscriptionState {
         }
     }
 
-    /// Takes the key's events out of the window; only their number stays. Without room for another key the event waits
-    /// in the window.
+    /// Moves the key's events out of the window, keeping only their count. If no more keys can be parked, the event
+    /// waits in the window.
     fn park(&mut self, item: &AttemptItem, retry_at_ms: u64, note: impl FnOnce(&mut KeyFailures)) {
         let (key, offset) = (item.event.key, item.event.offset);
         if !item.parked {

@@ -1,7 +1,7 @@
-//! Keys held back by a failing event, each with its own time of retry. Pure.
+//! Parked keys: keys that are blocked by a failing event, each with its own retry time.
 //!
-//! All matching events of a parked key from `from` on are pending by definition: only their number is kept, and
-//! the events are read from the log again when their turn comes.
+//! All of a parked key's matching events at or above `from` are pending by definition. Only their count is kept, and
+//! they are read from the log again when they are due.
 
 mod index;
 mod key;
@@ -18,28 +18,28 @@ use super::{
     event::{KeyScan, ScannedKey},
 };
 
-/// Keys whose events one sweep of the log looks for.
+/// The maximum number of keys per log sweep.
 const SWEEP_KEYS_MAX: usize = 1024;
 
-/// The keys, the indexes over them, and the changes that are not replicated yet. [`Self::update`] keeps all together.
+/// The parked keys, their indexes and the unreplicated changes. [`Self::update`] keeps these consistent.
 #[derive(Default)]
 pub(super) struct ParkedKeys {
     keys: BTreeMap<KeyHash, ParkedKeyState>,
     index: KeyIndex,
-    /// Keys that are parked newly or otherwise than proposed last.
+    /// Keys that were parked or changed since the last proposal.
     changed: BTreeSet<KeyHash>,
-    /// Keys that were proposed as parked and are no more.
+    /// Keys that were proposed as parked and have since been released.
     released: BTreeSet<KeyHash>,
-    /// The account has no room for a further key.
+    /// Whether the account has reached its parked key limit.
     pub(super) is_full: bool,
 }
 
-/// Parked keys whose turn has come; their phases are changed.
+/// Parked keys that are due. Their phases are already updated.
 #[derive(Debug, Default)]
 pub(super) struct DueKeys {
-    /// The first event is in memory.
+    /// Keys whose first event is in memory.
     pub(super) candidates: Vec<KeyHash>,
-    /// Keys to look for in one sweep of the log: from some offset on to the newest, then from the oldest on.
+    /// Keys to scan for in one sweep, ascending by offset and wrapping around from the newest to the oldest.
     pub(super) sweep: Vec<KeyScan>,
 }
 
@@ -47,18 +47,18 @@ pub(super) struct DueKeys {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Permissions {
     pub(super) now_ms: u64,
-    /// No key is read before this: an expired key is due at any time, and a read that fails would be repeated without
-    /// a pause.
+    /// The earliest time for a read. An expired key is always due, so a failing read would otherwise be retried in a
+    /// tight loop.
     pub(super) read_retry_at_ms: u64,
-    /// Keys below are due, to be given up.
+    /// Keys below this offset are due to be dead-lettered.
     pub(super) expire_below: Offset,
-    /// Events that may become candidates: none if the sink takes no attempts.
+    /// The number of events that may become candidates. It is 0 if the sink allows no attempts.
     pub(super) attempts: usize,
-    /// Events of parked keys in memory.
+    /// The maximum size of the parked events in memory.
     pub(super) buffered_bytes_max: usize,
 }
 
-/// Difference of the parked keys from those proposed before.
+/// The changes to the parked keys since the last proposal.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ParkedChanges {
     /// Ascending by key.
@@ -80,8 +80,10 @@ impl ParkedKeys {
         restored
     }
 
+    /// Parks the event's key.
+    ///
     /// # Panics
-    /// If the key is parked.
+    /// Panics if the key is already parked.
     pub(super) fn insert(&mut self, event: &BufferedEvent, pending: u64) {
         let parked = ParkedKeyState::at(event.offset, pending);
         let is_proposed = self.released.remove(&event.key);
@@ -93,7 +95,7 @@ impl ParkedKeys {
         self.keys.get(&key)
     }
 
-    /// Changes a parked key. None if the key is not parked.
+    /// Updates a parked key. Returns `None` if the key is not parked.
     pub(super) fn update<R>(
         &mut self,
         key: KeyHash,
@@ -131,12 +133,12 @@ impl ParkedKeys {
         self.keys.len()
     }
 
-    /// Events in flight.
+    /// Returns the number of events in flight.
     pub(super) fn busy(&self) -> usize {
         self.index.totals.busy
     }
 
-    /// Events that are in flight, or about to be: each takes the room of an event of the window.
+    /// Returns the number of events that are queued or in flight. Each uses one window slot.
     pub(super) fn queued_or_busy(&self) -> usize {
         self.index.totals.queued + self.index.totals.busy
     }
@@ -145,7 +147,7 @@ impl ParkedKeys {
         self.index.totals.pending
     }
 
-    /// Events in memory.
+    /// Returns the size of the events in memory.
     pub(super) fn buffered_bytes(&self) -> usize {
         self.index.totals.buffered_bytes
     }
@@ -154,17 +156,17 @@ impl ParkedKeys {
         self.index.by_from.first().map(|(from, _)| *from)
     }
 
-    /// Append time of the oldest event that was read since the start.
+    /// Returns the append time of the oldest event that was read since startup.
     pub(super) fn oldest_append_time(&self) -> Option<Timestamp> {
         self.index.by_from.iter().find_map(|(_, key)| self.keys[key].append_time)
     }
 
-    /// Numbers of keys that [`Self::propose`] names.
+    /// Returns the numbers of keys that [`Self::propose`] would list.
     pub(super) fn unproposed(&self) -> (usize, usize) {
         (self.changed.len(), self.released.len())
     }
 
-    /// The changes since the last call, or since [`Self::forget_proposed`].
+    /// Returns the changes since the last call or since [`Self::forget_proposed`].
     pub(super) fn propose(&mut self, now_ms: u64) -> ParkedChanges {
         let changed = std::mem::take(&mut self.changed);
         let mut parked = Vec::with_capacity(changed.len());
@@ -182,7 +184,7 @@ impl ParkedKeys {
         ParkedChanges { parked, released: std::mem::take(&mut self.released).into_iter().collect() }
     }
 
-    /// The record proposed last names nothing: the next one names all keys.
+    /// Treats the last proposal as empty, so that the next one lists all keys.
     pub(super) fn forget_proposed(&mut self) {
         self.released.clear();
         for (key, parked) in &mut self.keys {
@@ -195,7 +197,7 @@ impl ParkedKeys {
         self.make_due(now_ms, |_| true);
     }
 
-    /// Keys that were parked by a probe of a sink that was down have no failure of their own.
+    /// Makes keys due if they were parked only by a probe during an outage and have no failure of their own.
     pub(super) fn make_faultless_due(&mut self, now_ms: u64) {
         self.make_due(now_ms, |parked| parked.failures.attempts == 0);
     }
@@ -209,7 +211,7 @@ impl ParkedKeys {
         }
     }
 
-    /// Settles the first event of the key. False if `offset` is another event.
+    /// Settles the key's first event. Returns false if that event is not at `offset`.
     pub(super) fn settle(&mut self, key: KeyHash, offset: Offset, now_ms: u64) -> bool {
         let Some(parked) = self.keys.get(&key).filter(|parked| parked.from == offset) else { return false };
         assert!(parked.pending > 0, "invariant violation: the event at {offset} is settled and not pending");
@@ -221,7 +223,7 @@ impl ParkedKeys {
         true
     }
 
-    /// The keys whose turn it is; their phases are changed. One sweep runs at a time.
+    /// Returns the keys that are due and updates their phases. Only one sweep runs at a time.
     pub(super) fn take_due(&mut self, permissions: &Permissions) -> DueKeys {
         let mut due = DueKeys { candidates: self.due_in_memory(permissions), sweep: Vec::new() };
         for &key in &due.candidates {
@@ -262,7 +264,7 @@ impl ParkedKeys {
         keys
     }
 
-    /// The longest-waiting keys, so that each gets its turn; the sweep begins with the first of them.
+    /// Selects the longest-waiting keys, so that none starves. The sweep starts at the one that has waited longest.
     fn next_sweep(&mut self, permissions: &Permissions) -> Vec<KeyScan> {
         let expired = self.index.by_from.range(..(permissions.expire_below, KeyHash(0))).map(|(_, key)| *key);
         let is_unread = |key: &KeyHash| {
@@ -286,8 +288,8 @@ impl ParkedKeys {
         scans
     }
 
-    /// Takes in what a sweep found of a key up to `read_to` of the subscription. The number of its pending events if the
-    /// log has none of them any more; the key is not parked then.
+    /// Records a key's sweep result up to the subscription's `read_to`. If the log no longer has any of the key's
+    /// pending events, releases the key and returns their count.
     pub(super) fn scanned(&mut self, scanned: ScannedKey, read_to: Offset, retry_at_ms: u64) -> Option<u64> {
         let ScannedKey { key, events, scanned_to, failed } = scanned;
         let is_lost = self.update(key, |parked| {
@@ -307,7 +309,8 @@ impl ParkedKeys {
         if is_lost == Some(true) { self.remove(key).map(|parked| parked.pending) } else { None }
     }
 
-    /// Time at which the next waiting key is due. A key that is due already waits for something else.
+    /// Returns when the next waiting key is due. Keys that are already due are ignored, because something else blocks
+    /// them.
     pub(super) fn deadline(&self, now_ms: u64) -> Option<u64> {
         let after = (now_ms.saturating_add(1), KeyHash(0));
         let next = [self.index.unread.range(after..).next(), self.index.buffered.range(after..).next()];

@@ -1,15 +1,15 @@
-//! The state machine of one subscription in one partition. Pure: events and inputs come in, actions go out; no clock,
-//! no randomness, no IO.
+//! The state machine for one subscription in one partition. It turns inputs into actions and has no clock, randomness
+//! or I/O of its own.
 //!
 //! ```text
 //!            settled, or parked by key        window        read ahead      not read by the subscription
 //!   ───────────────────────────────┬──────────────────────────┬─────────┬──────────────────► offsets
 //!                             low_water                    read_to   backlog end       fan_out_offset
 //! ```
-//! `low_water <= read_to <= backlog end <= fan_out_offset`, and `frontier <= fan_out_offset <= high_watermark` of the
-//! partition. A live subscription gets events from the fan-out, and `read_to` is the fan-out's offset. When the window
-//! is full the subscription lags: `read_to` stays, and the subscription reads from the log by itself until it meets
-//! the fan-out again.
+//! `low_water <= read_to <= backlog end <= fan_out_offset`, and `frontier <= fan_out_offset <= high_watermark`. A live
+//! subscription receives events from the fan-out, and `read_to` equals the fan-out offset. When the window is full, the
+//! subscription starts to lag: `read_to` falls behind, and the subscription reads the log itself until it catches up
+//! with the fan-out.
 //!
 //! `matched = settled + pending` holds after every event.
 
@@ -36,7 +36,7 @@ use crate::{
     judgement::{CircuitBreaker, Outage},
 };
 
-/// Pause after a failed read.
+/// The retry delay after a failed read.
 const READ_RETRY_MS: u64 = 1_000;
 
 /// An event that may be attempted next.
@@ -50,37 +50,37 @@ pub(super) enum Candidate {
 pub(super) enum Mode {
     Active,
     Paused,
-    /// Deleted: nothing starts any more.
+    /// The subscription was deleted, so no new work starts.
     Detached,
 }
 
-/// Failures that decide about later ones, or are shown.
+/// Recent failures, used to classify later ones and to report status.
 #[derive(Default)]
 pub(super) struct Failures {
-    /// The last event that took the sink down.
+    /// The last event whose failure marked the sink as down.
     pub(super) last_outage: Option<LastOutage>,
     /// Empty if the last attempt succeeded.
     pub(super) last_failure: String,
-    /// As replicated before this leader; until the sink is known.
+    /// The outage replicated by an earlier leader, kept until the sink is open.
     pub(super) restored_outage: Option<SinkOutage>,
     /// The sink's outage in the newest advance.
     pub(super) proposed_outage: Option<Outage>,
 }
 
 impl Failures {
-    /// The sink's outage began or ended since the newest advance. Every subscription tells, also one that no attempt told:
-    /// after a restart each may be the first to send.
+    /// Returns true if an outage began or ended since the last advance. Every subscription replicates this, even if it
+    /// made no attempt, because any of them may be the first to send after a restart.
     pub(super) fn is_unproposed(&self, breaker: &CircuitBreaker) -> bool {
         breaker.outage() != self.proposed_outage
     }
 
-    /// The outage for an advance.
+    /// Returns the outage to include in an advance.
     pub(super) fn propose_outage(&mut self, inputs: &Inputs<'_>) -> Option<SinkOutage> {
         self.proposed_outage = inputs.breaker.outage();
         inputs.breaker.replicated(inputs.now_ms)
     }
 
-    /// The sink's count of deliveries when this event was the last to take the sink down.
+    /// If this event caused the last outage, returns the sink's delivery count at that time.
     pub(super) fn outage_at_deliveries(&self, offset: Offset) -> Option<u64> {
         self.last_outage.filter(|outage| outage.offset == offset).map(|outage| outage.deliveries)
     }
@@ -94,7 +94,7 @@ impl Failures {
 #[derive(Clone, Copy)]
 pub(super) struct LastOutage {
     pub(super) offset: Offset,
-    /// The sink's count of deliveries by then.
+    /// The sink's delivery count at that time.
     pub(super) deliveries: u64,
 }
 
@@ -110,12 +110,12 @@ pub(crate) struct SubscriptionState {
     pub(super) position: LogPosition,
     pub(super) failures: Failures,
     pub(super) mode: Mode,
-    /// Retention wants everything below settled.
+    /// Events below this offset are past retention and must be settled.
     pub(super) expire_below: Offset,
 }
 
 impl SubscriptionState {
-    /// Continues from the replicated state.
+    /// Restores the state machine from the replicated state.
     pub(crate) fn restore(
         options: Arc<DeliveryOptions>,
         attachment: &Attachment,
@@ -142,8 +142,8 @@ impl SubscriptionState {
         }
     }
 
-    /// Takes an event into account. Only [`SubscriptionEvent::Tick`] and [`SubscriptionEvent::PermitGranted`] add work
-    /// to `actions`: all others may come from tasks that run no actions.
+    /// Handles an input. Only [`SubscriptionEvent::Tick`] and [`SubscriptionEvent::PermitGranted`] add work to
+    /// `actions`, because the other inputs may come from tasks that do not run actions.
     pub(crate) fn on(&mut self, event: SubscriptionEvent, inputs: &mut Inputs<'_>, actions: &mut Actions) {
         // A detached subscription still replicates the progress that was made before.
         if self.mode == Mode::Detached && !matches!(event, SubscriptionEvent::Advanced) {
@@ -207,7 +207,7 @@ impl SubscriptionState {
             SubscriptionEvent::Advanced => {
                 self.window.release(self.counters.applied());
                 if self.is_done() {
-                    // A full window takes 30 KiB, and a machine that remembers a failure is not freed.
+                    // A full window uses 30 KiB, and a state machine that has recorded a failure is not freed.
                     self.window.shrink_to_fit();
                     self.ready.shrink_to_fit();
                 } else {
@@ -218,13 +218,13 @@ impl SubscriptionState {
         }
     }
 
-    /// The fan-out has to hand the event over: [`SubscriptionEvent::Matched`], else
-    /// [`SubscriptionEvent::MatchedBehind`].
+    /// Returns true if the fan-out should send [`SubscriptionEvent::Matched`] for this offset, and false if it should
+    /// send [`SubscriptionEvent::MatchedBehind`].
     pub(crate) fn takes(&self, offset: Offset) -> bool {
         self.position.takes(offset)
     }
 
-    /// Another sink waits for the present one.
+    /// Returns true if the current sink must drain before another takes over.
     pub(crate) fn drains_sink(&self) -> bool {
         self.position.sink_end.is_some()
     }
@@ -241,22 +241,22 @@ impl SubscriptionState {
         self.counters.live()
     }
 
-    /// Events in flight to the sink or to the dead letters.
+    /// Returns the number of events being sent or written as dead letters.
     pub(crate) fn busy(&self) -> usize {
         self.window.busy() + self.parked_keys.busy()
     }
 
-    /// The subscription reads the log by itself.
+    /// Returns true if the subscription is reading the log itself.
     pub(crate) fn is_lagging(&self) -> bool {
         !self.position.is_live()
     }
 
-    /// Offsets up to the fan-out that the subscription has not read.
+    /// Returns the number of unread offsets below the fan-out.
     pub(crate) fn lag(&self, fan_out_offset: Offset) -> u64 {
         fan_out_offset.since(self.position.read_to(fan_out_offset))
     }
 
-    /// Nothing is unsettled, nothing is left to replicate.
+    /// Returns true if everything is settled and replicated.
     pub(crate) fn is_done(&self) -> bool {
         let settled = self.counters.pending() == 0
             && self.counters.is_replicated()
@@ -264,13 +264,13 @@ impl SubscriptionState {
         settled && self.position.is_live() && !self.position.needs_join() && self.busy() == 0
     }
 
-    /// First offset below the fan-out that is unsettled or may be.
+    /// Returns the first offset below the fan-out that may be unsettled.
     pub(crate) fn low_water(&self) -> Option<Offset> {
         let low_waters = [self.window.low_water(), self.parked_keys.low_water(), self.position.lagging_at()];
         low_waters.into_iter().flatten().min()
     }
 
-    /// Append time of the oldest unsettled event, as far as known without reading.
+    /// Returns the append time of the oldest unsettled event, if available without reading the log.
     pub(crate) fn oldest_append_time(&self) -> Option<Timestamp> {
         if self.counters.pending() == 0 {
             return None;
@@ -306,8 +306,8 @@ impl SubscriptionState {
         }
     }
 
-    /// Takes the event into the window or, if its key is parked, counts the event there; returns it if there is no
-    /// room.
+    /// Admits the event to the window, or counts it under its key if the key is parked. Returns the event if the window
+    /// is full.
     fn offer(&mut self, event: BufferedEvent, inputs: &Inputs<'_>) -> Result<(), BufferedEvent> {
         if self.position.is_for_later_sink(event.offset) {
             return Err(event);
@@ -331,14 +331,14 @@ impl SubscriptionState {
         }
     }
 
-    /// The event is the first of its key in the window: it is a candidate once its schema is checked.
+    /// Handles an event that is now first in its key's queue. It becomes a candidate once its schema is checked.
     pub(super) fn take_turn(&mut self, offset: Offset) {
         if self.window.takes_turn(offset) {
             self.ready.push_back(Candidate::Window(offset));
         }
     }
 
-    /// Moves events read ahead into the window, as far as there is room, and joins the fan-out.
+    /// Moves read-ahead events into the window while they fit, and joins the fan-out once caught up.
     pub(super) fn admit_backlog(&mut self, inputs: &Inputs<'_>) {
         while let Some(event) = self.position.next_read_ahead() {
             let counts = self.position.counts_itself(event.offset);
@@ -351,12 +351,12 @@ impl SubscriptionState {
         self.position.join_at(inputs.fan_out_offset);
     }
 
-    /// Nothing can be attempted for so long that no event is worth keeping in memory.
+    /// Returns true if attempts are blocked for so long that events are not worth keeping in memory.
     pub(super) fn is_held(&self, inputs: &Inputs<'_>) -> bool {
         (self.mode != Mode::Active || inputs.breaker.is_held(inputs.now_ms)) && !self.expires()
     }
 
-    /// Retention wants an unsettled event settled.
+    /// Returns true if an unsettled event is past retention.
     pub(super) fn expires(&self) -> bool {
         self.expire_below > Offset::ZERO && self.low_water().is_some_and(|oldest| oldest < self.expire_below)
     }
@@ -377,7 +377,7 @@ impl SubscriptionState {
         let retry_at_ms = inputs.now_ms + READ_RETRY_MS;
         for scanned in keys {
             if let Some(lost) = self.parked_keys.scanned(scanned, read_to, retry_at_ms) {
-                // The log lost the remaining events of the key: they are settled, or the key would be parked forever.
+                // The log has lost the key's remaining events. Settle them, or the key would stay parked indefinitely.
                 self.counters.add_settled(Outcome::Cancelled(Reason::Unreadable), lost);
             }
         }

@@ -1,8 +1,8 @@
-//! The window: the events of one subscription that are in memory. Pure.
+//! The window: a subscription's in-memory events.
 //!
-//! Invariant: `unsettled + settled_unreplicated` events occupy the window and never exceed its limit by admission. A
-//! settled event goes on to occupy the window until the settlement is replicated: exactly the events that occupy the
-//! window may be sent twice after a crash.
+//! Invariant: `unsettled + settled_unreplicated` events occupy the window, and admission never exceeds its limit. A
+//! settled event keeps its slot until the settlement is replicated. The events that occupy the window are therefore
+//! exactly those that may be sent twice after a crash.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -14,7 +14,7 @@ use super::{
     event::{Reloaded, ReloadedEvent, UnloadedEvent},
 };
 
-/// Events whose schema is checked at once.
+/// The maximum number of events per schema check action.
 const CHECKS_MAX: usize = 16;
 
 /// Limits of a window.
@@ -27,11 +27,11 @@ pub(crate) struct Limits {
 #[derive(Debug)]
 struct Entry {
     event: BufferedEvent,
-    /// In flight to the sink or to the dead letters.
+    /// Whether the event is being sent or written as a dead letter.
     busy: bool,
-    /// Attempted without other events.
+    /// Whether the event must be sent unbatched.
     send_alone: bool,
-    /// First of its key, and not a candidate before its schema is checked.
+    /// Whether the event is first in its key's queue and waiting for its schema check.
     awaits_check: bool,
     settled: bool,
 }
@@ -44,19 +44,19 @@ pub(crate) struct Window {
     unsettled: usize,
     busy: usize,
     bytes: usize,
-    /// Settled, in the window or outside of it, and not yet replicated.
+    /// The number of settlements not yet replicated, including those of events outside the window.
     settled_unreplicated: usize,
     /// Offsets of entries whose schema is not checked.
     unchecked: VecDeque<Offset>,
     /// Failed events that wait in the window, by time of their next attempt.
     delayed: BTreeSet<(u64, Offset)>,
-    /// Unsettled events whose bytes are not in memory, ascending, above all others.
+    /// Unsettled events whose bytes are not in memory, in offset order. They follow all loaded events.
     unloaded: Vec<UnloadedEvent>,
     reloading: bool,
 }
 
 impl Window {
-    /// A window whose unsettled events, ascending, are still to be read.
+    /// Creates a window whose unsettled events, given in offset order, are not loaded yet.
     pub(crate) fn new(limits: Limits, unloaded: impl IntoIterator<Item = Offset>) -> Self {
         let unloaded = unloaded.into_iter().map(|offset| UnloadedEvent { offset, summary: None });
         Self {
@@ -73,13 +73,13 @@ impl Window {
         }
     }
 
-    /// An event of this size may be admitted while `outside` events outside the window are in flight.
+    /// Returns true if an event of this size fits while `outside` events are in flight outside the window.
     pub(crate) fn has_room(&self, size_bytes: usize, outside: usize) -> bool {
         self.unsettled + self.settled_unreplicated + outside < self.limits.events
             && (self.unsettled == 0 || self.bytes + size_bytes <= self.limits.bytes)
     }
 
-    /// Events that may be attempted besides `outside` events in flight outside the window.
+    /// Returns the free capacity while `outside` events are in flight outside the window.
     pub(super) fn room(&self, outside: usize) -> usize {
         if !self.has_room(0, outside) {
             return 0;
@@ -87,8 +87,10 @@ impl Window {
         self.limits.events - (self.unsettled + self.settled_unreplicated + outside)
     }
 
+    /// Adds an event.
+    ///
     /// # Panics
-    /// If the event is not above all that were admitted and are still here.
+    /// Panics unless its offset is above those of all events in the window.
     pub(crate) fn admit(&mut self, event: BufferedEvent) {
         assert!(
             self.entries.back().is_none_or(|last| last.event.offset < event.offset),
@@ -110,7 +112,7 @@ impl Window {
         (!entry.settled).then_some(&entry.event)
     }
 
-    /// An unsettled event is in flight, or is no more.
+    /// Sets whether an unsettled event is in flight.
     pub(crate) fn set_busy(&mut self, offset: Offset, busy: bool) {
         if let Some(index) = self.position(offset) {
             let entry = &mut self.entries[index];
@@ -121,13 +123,13 @@ impl Window {
         }
     }
 
-    /// An event in flight failed, and is attempted again at that time.
+    /// Schedules a failed event for a retry at `retry_at_ms`.
     pub(super) fn delay(&mut self, offset: Offset, retry_at_ms: u64) {
         self.set_busy(offset, false);
         self.delayed.insert((retry_at_ms, offset));
     }
 
-    /// Delayed events whose next attempt is due, or that lie below `expire_below`.
+    /// Removes and returns the delayed events that are due or below `expire_below`.
     pub(super) fn take_due(&mut self, now_ms: u64, expire_below: Offset) -> Vec<Offset> {
         let mut due = Vec::new();
         self.delayed.retain(|&(retry_at_ms, offset)| {
@@ -138,12 +140,12 @@ impl Window {
         due
     }
 
-    /// Time of the next attempt of a delayed event.
+    /// Returns the earliest retry time of any delayed event.
     pub(super) fn retry_at_ms(&self) -> Option<u64> {
         self.delayed.first().map(|(retry_at_ms, _)| *retry_at_ms)
     }
 
-    /// From now on the event is attempted without other events.
+    /// Excludes the event from future batches.
     pub(crate) fn set_send_alone(&mut self, offset: Offset) {
         if let Some(index) = self.position(offset) {
             self.entries[index].send_alone = true;
@@ -154,7 +156,8 @@ impl Window {
         self.position(offset).is_some_and(|index| self.entries[index].send_alone)
     }
 
-    /// The event is the first of its key. True if it may be attempted; else [`Self::set_checked`] says when.
+    /// Marks the event as first in its key's queue. Returns true if it can be attempted now. Otherwise,
+    /// [`Self::set_checked`] reports when it can.
     pub(super) fn takes_turn(&mut self, offset: Offset) -> bool {
         let Some(index) = self.position(offset) else { return false };
         let entry = &mut self.entries[index];
@@ -162,7 +165,7 @@ impl Window {
         !entry.awaits_check
     }
 
-    /// Unsettled events whose schema has to be checked, a few at a time.
+    /// Returns the next few unsettled events that need a schema check.
     pub(super) fn take_unchecked(&mut self) -> Vec<BufferedEvent> {
         let mut events = Vec::new();
         while events.len() < CHECKS_MAX
@@ -173,7 +176,7 @@ impl Window {
         events
     }
 
-    /// The schema of the event is checked. True if the event may be attempted now.
+    /// Records a schema check result. Returns true if the event can be attempted now.
     pub(super) fn set_checked(&mut self, offset: Offset, schema: SchemaCheck) -> bool {
         let Some(index) = self.position(offset) else { return false };
         let entry = &mut self.entries[index];
@@ -181,28 +184,27 @@ impl Window {
         std::mem::take(&mut entry.awaits_check) && !entry.settled
     }
 
-    /// False if there is no such unsettled event.
+    /// Settles an event. Returns false if there is no unsettled event at `offset`.
     pub(crate) fn settle(&mut self, offset: Offset) -> bool {
         let removed = self.remove(offset);
         self.settled_unreplicated += usize::from(removed);
         removed
     }
 
-    /// Takes all unsettled events of the key out of the window, in memory or not. Their offsets, ascending.
+    /// Removes all of the key's unsettled events, loaded or not, and returns their offsets in order.
     pub(crate) fn take_key(&mut self, key: KeyHash) -> Vec<Offset> {
         let of_key = self.entries.iter().filter(|entry| !entry.settled && entry.event.key == key);
         let mut offsets: Vec<_> = of_key.map(|entry| entry.event.offset).collect();
         for &offset in &offsets {
             self.remove(offset);
         }
-        // An event in memory is of this key, so every summary is known.
+        // One of this key's events is loaded, so all summaries are available.
         let is_of_key = |event: &mut UnloadedEvent| event.summary.is_some_and(|summary| summary.key == key);
         offsets.extend(self.unloaded.extract_if(.., is_of_key).map(|event| event.offset));
         offsets
     }
 
-    /// Forgets the bytes of the unsettled events and keeps their positions: they will be read again. False if there
-    /// is none.
+    /// Drops the bytes of the unsettled events and keeps their offsets for reloading. Returns false if there are none.
     pub(crate) fn unload(&mut self) -> bool {
         if self.unsettled == 0 {
             return false;
@@ -227,12 +229,12 @@ impl Window {
         self.reloading
     }
 
-    /// Unsettled events are being read again, or will be before anything can be attempted.
+    /// Returns true if unsettled events must be reloaded before anything can be attempted.
     pub(super) fn awaits_reload(&self) -> bool {
         !self.unloaded.is_empty() && (self.reloading || self.unsettled == 0)
     }
 
-    /// Events to read again, if that is not under way.
+    /// Returns the events to reload, unless a reload is already in progress.
     pub(super) fn start_reload(&mut self) -> Option<Vec<UnloadedEvent>> {
         let unloaded = (!self.reloading).then(|| self.unloaded.clone());
         self.reloading = true;
@@ -243,13 +245,13 @@ impl Window {
         self.reloading = false;
     }
 
-    /// The first of the unloaded events were looked for. Returns those to admit or to settle next; others stay unloaded.
+    /// Records the reload of the first unloaded events. Returns those to admit or settle next. The rest stay unloaded.
     pub(super) fn reloaded(&mut self, events: Vec<ReloadedEvent>) -> Vec<ReloadedEvent> {
         self.reloading = false;
         let mut unloaded = std::mem::take(&mut self.unloaded).into_iter().peekable();
         let mut ended = Vec::with_capacity(events.len());
         for event in events {
-            // The key of an event that is missing here was parked meanwhile.
+            // If an event is missing here, its key was parked in the meantime.
             if unloaded.next_if(|unloaded| unloaded.offset == event.offset).is_none() {
                 continue;
             }
@@ -264,15 +266,15 @@ impl Window {
         ended
     }
 
-    /// An event outside the window, or without bytes, is settled.
+    /// Records the settlement of an event that is unloaded or outside the window.
     pub(crate) fn note_settled_outside_window(&mut self) {
         self.settled_unreplicated += 1;
     }
 
-    /// So many settled events are replicated as settled.
+    /// Frees the slots of `count` events whose settlement is now replicated.
     ///
     /// # Panics
-    /// If fewer were settled.
+    /// Panics if fewer events were settled.
     pub(crate) fn release(&mut self, count: usize) {
         assert!(
             count <= self.settled_unreplicated,
@@ -282,35 +284,35 @@ impl Window {
         self.settled_unreplicated -= count;
     }
 
-    /// Gives back the memory that no entry takes.
+    /// Releases unused memory.
     pub(super) fn shrink_to_fit(&mut self) {
         self.entries.shrink_to_fit();
         self.unchecked.shrink_to_fit();
     }
 
-    /// The first unsettled event, in memory or not.
+    /// Returns the offset of the first unsettled event, loaded or not.
     pub(super) fn low_water(&self) -> Option<Offset> {
         let unloaded = || self.unloaded.first().map(|event| event.offset);
         self.unsettled().next().map(|event| event.offset).or_else(unloaded)
     }
 
-    /// Append time of the first unsettled event that was read since the start.
+    /// Returns the append time of the first unsettled event that was read since startup.
     pub(super) fn oldest_append_time(&self) -> Option<Timestamp> {
         let unloaded = || self.unloaded.first()?.summary.map(|summary| summary.append_time);
         self.unsettled().next().map(|event| event.append_time).or_else(unloaded)
     }
 
-    /// Ascending by offset, those in memory.
+    /// Returns the loaded unsettled events in offset order.
     pub(crate) fn unsettled(&self) -> impl Iterator<Item = &BufferedEvent> {
         self.entries.iter().filter(|entry| !entry.settled).map(|entry| &entry.event)
     }
 
-    /// Unsettled events in memory.
+    /// Returns the number of loaded unsettled events.
     pub(crate) fn len(&self) -> usize {
         self.unsettled
     }
 
-    /// Unsettled events, in memory or not.
+    /// Returns the number of unsettled events, loaded or not.
     pub(super) fn unsettled_count(&self) -> usize {
         self.unsettled + self.unloaded.len()
     }
@@ -341,7 +343,7 @@ impl Window {
     }
 
     fn position(&self, offset: Offset) -> Option<usize> {
-        // Where the subscription matches every event, the offset tells the place.
+        // If the subscription matches every event, the index follows directly from the offset.
         let place = usize::try_from(offset.0.checked_sub(self.entries.front()?.event.offset.0)?).ok()?;
         if self.entries.get(place).is_some_and(|entry| entry.event.offset == offset) {
             return Some(place);

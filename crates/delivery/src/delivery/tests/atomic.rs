@@ -24,7 +24,7 @@ async fn publish_together(world: &World, held: &Subscription, sink: &MemorySink)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_events_at_fault_of_rejected_atomic_batches_become_dead_letters() {
+async fn rejected_atomic_batches_dead_letter_only_the_faulty_events() {
     let world = World::new().await;
     let (held, sink) = batched(&world).await;
     let why = Failure::new(Failure::HTTP_STATUS, "not a b").with_status(400);

@@ -68,7 +68,7 @@ async fn events_matched_before_a_repoint_go_to_the_new_sink() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_changed_sink_is_used_at_once() {
+async fn sink_change_applies_immediately() {
     let world = World::new().await;
     world.create_type("order", None).await;
     let sink = world.create_sink("wrong").await;
@@ -83,7 +83,7 @@ async fn a_changed_sink_is_used_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn settings_of_a_sink_hold_for_all_its_subscriptions_and_change_without_a_restart() {
+async fn sink_settings_apply_to_all_subscriptions_without_a_restart() {
     let world = World::new().await;
     world.create_type("order", None).await;
     let settings = |concurrency_max, requests_per_second_max| DeliverySettings {
@@ -124,7 +124,7 @@ async fn settings_of_a_sink_hold_for_all_its_subscriptions_and_change_without_a_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_that_do_not_fit_their_sink_are_given_up_at_once_and_take_it_not_down() {
+async fn unsendable_events_are_dead_lettered_without_causing_an_outage() {
     let world = World::new().await;
     let orders = world.subscribe("orders", &["order"]).await;
     for key in KEYS {
@@ -137,7 +137,7 @@ async fn events_that_do_not_fit_their_sink_are_given_up_at_once_and_take_it_not_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sink_with_the_rules_of_twilio_gets_no_event_older_than_four_hours() {
+async fn twilio_profile_sends_no_event_older_than_four_hours() {
     let mut setup = Setup::default();
     setup.partition.retention_ms = 24 * 3_600_000;
     let world = World::with(setup).await;
@@ -156,7 +156,7 @@ async fn a_sink_with_the_rules_of_twilio_gets_no_event_older_than_four_hours() {
 }
 
 #[tokio::test]
-async fn subscriptions_take_turns_at_a_sink_that_takes_one_request_at_a_time() {
+async fn subscriptions_share_a_single_request_sink_fairly() {
     let world = World::new().await;
     let delivery = DeliverySettings { concurrency_max: Some(1), ..DeliverySettings::default() };
     let sink = NewSink { delivery, ..new_sink(webhook("narrow")) };
@@ -179,7 +179,7 @@ async fn subscriptions_take_turns_at_a_sink_that_takes_one_request_at_a_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_event_has_the_tries_that_its_sink_sets() {
+async fn sink_attempt_limit_applies() {
     let world = World::new().await;
     world.create_type("order", None).await;
     let delivery = DeliverySettings { attempts_max: Some(2), ..DeliverySettings::default() };
@@ -332,7 +332,7 @@ async fn a_start_time_in_a_damaged_part_of_the_log_delays_no_other_subscription(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_deliveries_of_a_deleted_account_end() {
+async fn deleting_an_account_stops_its_deliveries() {
     let world = World::new().await;
     let orders = world.subscribe("orders", &["order"]).await;
     let (sink, home) = (world.sink("orders"), world.home(&orders).clone());

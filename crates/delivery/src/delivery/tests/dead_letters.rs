@@ -131,7 +131,7 @@ async fn pinned_subscription_gets_valid_events_with_the_version_and_dead_letters
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_version_that_an_event_named_before_its_type_had_a_schema_is_not_believed() {
+async fn dataschema_published_before_the_type_had_a_schema_is_not_trusted() {
     let world = World::new().await;
     let claim = attribute("dataschema", "urn:fanfare:schema:order:1");
     world.append(vec![[event("order", "a", 0, "{}"), claim].concat()]).await;
@@ -256,7 +256,7 @@ async fn pages(world: &World, account: AccountId, query: DeadLetterQuery) -> (Ve
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rare_letters_among_many_are_listed_in_both_orders_at_a_limited_cost_of_each_page() {
+async fn sparse_dead_letters_are_listed_in_both_orders_with_bounded_page_cost() {
     let world = World::new().await;
     let orders = world.subscribe("orders", &["order"]).await;
     let rare = world.subscribe("rare", &["order"]).await;

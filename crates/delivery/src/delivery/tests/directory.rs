@@ -74,7 +74,7 @@ fn remote() -> Option<Location> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deliveries_end_where_a_partition_leaves_and_begin_where_it_comes() {
+async fn delivery_follows_a_moved_partition() {
     let world = World::new().await;
     let orders = world.subscribe("orders", &["order"]).await;
     let home = world.home(&orders).clone();
@@ -110,7 +110,7 @@ async fn deliveries_end_where_a_partition_leaves_and_begin_where_it_comes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_that_begins_anew_repeats_only_what_was_not_replicated_and_counts_it_once() {
+async fn restarted_leader_resends_only_unreplicated_events_and_counts_them_once() {
     let mut setup = Setup::default();
     // Progress is replicated at half a window only.
     setup.delivery.advance_interval_ms = 600_000;

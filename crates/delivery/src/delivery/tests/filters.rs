@@ -208,7 +208,7 @@ async fn change_beyond_the_limit_takes_effect_when_the_backlog_has_passed_an_ear
 }
 
 #[tokio::test]
-async fn a_wildcard_gets_types_that_are_made_later_and_no_others() {
+async fn wildcard_matches_only_its_prefix_including_types_created_later() {
     let world = World::new().await;
     let subscription = world.subscribe("wild", &["shop.order.paid"]).await;
     let sink = world.catalog.view().account(subscription.account).unwrap().sinks[&subscription.sink].clone();

@@ -45,7 +45,7 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_hanging_sinks_with_backlogs_hold_their_account_s_part_and_delay_no_other_account() {
+async fn hanging_sinks_stay_within_their_account_budget_and_delay_no_other_account() {
     let mut world = World::with(setup()).await;
     world.create_type("order", None).await;
     world.publish("order", &KEYS, 0..BACKLOG).await;
@@ -115,8 +115,7 @@ async fn no_request_that_waited_for_memory_goes_out_after_a_pause_is_acknowledge
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn memory_comes_back_from_subscriptions_that_are_deleted_repointed_or_down_and_from_a_node_that_stops()
-{
+async fn memory_is_released_on_delete_repoint_outage_and_shutdown() {
     let world = World::with(setup()).await;
     let mut subscriptions = Vec::new();
     for name in ["deleted", "repointed", "down", "stopped"] {
@@ -149,7 +148,7 @@ async fn memory_comes_back_from_subscriptions_that_are_deleted_repointed_or_down
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subscription_without_work_frees_its_machine_and_counts_on() {
+async fn idle_subscription_frees_its_state_machine_and_keeps_its_counters() {
     let world = World::new().await;
     let orders = world.subscribe("orders", &["order"]).await;
     let slots = world.delivery.slots.borrow().clone();

@@ -31,7 +31,7 @@ async fn an_outage_holds_all_events_counts_no_attempts_and_ends_with_a_probe() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sink_that_fails_every_key_is_down_and_no_event_is_given_up() {
+async fn sink_failing_every_key_is_down_and_nothing_is_dead_lettered() {
     let world = World::new().await;
     let held = world.subscribe("held", &["order"]).await;
     let sink = world.sink("held");
@@ -70,7 +70,7 @@ async fn a_sink_that_is_down_delays_no_other_subscription() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn subscriptions_of_one_sink_share_its_outage_and_all_go_on_when_a_probe_passes() {
+async fn successful_probe_resumes_all_subscriptions_of_a_sink() {
     let world = World::new().await;
     world.create_type("order", None).await;
     let sink = world.create_sink("shared").await;

@@ -59,7 +59,7 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn event_over_quota_is_held_until_a_trim_makes_room() {
+async fn event_over_quota_is_held_until_a_trim_frees_space() {
     let mut setup = Setup::default();
     // More than what a trim gives back at once.
     setup.limit_dead_letters(24 << 20, 1 << 30);
@@ -100,7 +100,7 @@ async fn event_over_quota_expires_with_its_reason_when_retention_overtakes_it() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dead_letters_count_right_after_a_crash_and_after_a_restart() {
+async fn dead_letter_quota_is_correct_after_crash_and_restart() {
     let mut setup = Setup::default();
     setup.limit_dead_letters(64 << 10, 1 << 30);
     let (world, orders) = rejecting(setup).await;
@@ -114,7 +114,7 @@ async fn dead_letters_count_right_after_a_crash_and_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn event_with_a_dead_letter_from_before_a_crash_is_not_refused_over_the_quota() {
+async fn dead_letter_written_before_a_crash_is_not_rejected_as_over_quota() {
     let mut setup = Setup::default();
     // Room for two.
     setup.limit_dead_letters(500, 1 << 30);
@@ -135,7 +135,7 @@ async fn event_with_a_dead_letter_from_before_a_crash_is_not_refused_over_the_qu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_stream_keeps_its_dead_letters_and_takes_none_of_any_account() {
+async fn full_stream_keeps_existing_dead_letters_and_rejects_new_ones() {
     let mut setup = Setup::default();
     setup.limit_dead_letters(1 << 30, 512 << 10);
     setup.partition.segment_bytes = 16 << 10;

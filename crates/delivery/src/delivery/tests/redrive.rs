@@ -121,7 +121,7 @@ async fn redriven_letters_are_delivered_in_order_per_key_and_leave_the_list() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn purge_of_chosen_letters_removes_these_and_no_other() {
+async fn purge_removes_only_the_selected_dead_letters() {
     let (world, orders) = with_letters(6).await;
     let letters = dead_letters(&world, &orders).await;
     let number = |letter: &DeadLetter| u128::from_str_radix(&letter.id, 16).unwrap();
@@ -152,7 +152,7 @@ async fn purge_of_chosen_letters_removes_these_and_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn redrive_waits_for_a_sink_that_is_down_and_goes_on_after_a_crash() {
+async fn redrive_waits_out_an_outage_and_resumes_after_a_crash() {
     let (world, orders) = with_letters(10).await;
     world.sink("orders").down();
     world.redrive(&orders, 1, RedriveKind::Deliver, DeadLetterFilter::default()).await;
@@ -198,7 +198,7 @@ async fn cancelled_redrive_loses_no_letter_and_another_may_begin() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn letter_that_waits_for_the_rate_of_its_sink_follows_a_change_of_that_sink() {
+async fn rate_limited_redrive_follows_a_sink_change() {
     let (world, orders) = with_letters(2).await;
     let old = world.sink("orders");
     POISON.iter().for_each(|key| old.heal_key(KeyHash::of(key)));

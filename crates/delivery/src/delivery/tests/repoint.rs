@@ -18,7 +18,7 @@ fn check_got(world: &World, sink: &str, expected: std::ops::Range<usize>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_drained_sink_gets_exactly_the_events_of_its_time_across_a_crash() {
+async fn each_drained_sink_receives_exactly_its_own_events_across_a_crash() {
     let world = World::new().await;
     let orders = world.subscribe("first", &["order"]).await;
     world.sink("first").down();

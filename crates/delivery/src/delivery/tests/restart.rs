@@ -78,7 +78,7 @@ async fn restart_in_an_outage_begins_with_one_probe() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_request_goes_before_the_time_that_the_sink_named_be_it_after_a_restart() {
+async fn retry_after_is_honored_across_a_restart() {
     let world = World::new().await;
     let orders = world.subscribe("orders", &["order"]).await;
     let sink = world.sink("orders");
@@ -186,7 +186,7 @@ async fn event_with_a_dead_letter_from_before_a_crash_is_not_delivered_after_it(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn account_of_a_deleted_subscription_is_read_for_seven_days_and_through_a_crash() {
+async fn deleted_subscription_stats_last_seven_days_and_survive_a_crash() {
     const DAY_MS: u64 = 24 * 3_600_000;
     let world = World::new().await;
     let orders = world.subscribe("orders", &["order"]).await;

@@ -121,7 +121,7 @@ fn setup_with_shares() -> Setup {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn flood_is_refused_between_two_checks_of_the_retention() {
+async fn flood_is_rejected_between_retention_checks() {
     let mut setup = setup_with_shares();
     setup.intervals.retention_check_ms = 3_600_000;
     let world = World::with(setup).await;
@@ -141,7 +141,7 @@ async fn flood_is_refused_between_two_checks_of_the_retention() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn flood_of_one_account_is_refused_before_it_trims_the_undelivered_events_of_another() {
+async fn flood_is_rejected_before_it_evicts_events_of_another_account() {
     let world = World::with(setup_with_shares()).await;
     let orders = world.subscribe("orders", &["order"]).await;
     let partition = world.home(&orders);
@@ -189,7 +189,7 @@ async fn flood_of_one_account_is_refused_before_it_trims_the_undelivered_events_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_paused_node_sends_nothing_and_gives_nothing_up_until_it_starts_without_the_pause() {
+async fn paused_node_neither_sends_nor_expires_events_until_restarted_unpaused() {
     let mut world = World::with(Setup::of_small_segments()).await;
     let orders = world.subscribe("orders", &["order"]).await;
     world.machine.setup.delivery.paused = true;

@@ -72,7 +72,7 @@ fn most_specific_pattern_of_a_subscription_matches_once() {
 }
 
 #[test]
-fn set_of_followed_accounts_is_another_object_after_a_change() {
+fn followed_account_set_is_reallocated_on_change() {
     let mut index = FilterIndex::default();
     index.insert(ONE, id(1), (), [(ALL, &Filter::of_types(["x"]))]);
     let earlier = index.followed().clone();

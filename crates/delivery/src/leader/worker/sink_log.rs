@@ -31,7 +31,7 @@ pub(super) fn transition(
 pub(super) fn given_up(context: &LeaderContext, subscription: &Subscription, letter: &DeadLetterRequest) {
     let Some(route) = subscription.lock().sink.as_ref().map(|sink| subscription.route(sink)) else { return };
     let code = if letter.reason == Reason::Retention { ErrorCode::EXPIRED } else { ErrorCode::GIVEN_UP };
-    let message = format!("an event became a dead letter ({}): {}", letter.reason.name(), letter.detail);
+    let message = format!("an event was dead-lettered ({}): {}", letter.reason.name(), letter.detail);
     context.delivery.sinks.recorder.error(
         route,
         code,

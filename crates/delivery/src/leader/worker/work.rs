@@ -156,7 +156,7 @@ async fn written_reason(
             Ok(reason) => return reason,
             Err(error) => {
                 let id = subscription.id;
-                tracing::warn!(subscription = %id, %offset, %error, "failed to look for a dead letter; trying again in a second");
+                tracing::warn!(subscription = %id, %offset, %error, "failed to look up a dead letter; retrying in a second");
                 sleep(LOOK_RETRY).await;
             }
         }

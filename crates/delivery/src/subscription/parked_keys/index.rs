@@ -1,4 +1,4 @@
-//! Order and sums of the parked keys.
+//! Indexes and totals over the parked keys.
 
 use std::collections::BTreeSet;
 
@@ -20,9 +20,9 @@ pub(super) struct KeyIndex {
 pub(super) struct Totals {
     pub(super) scanning: usize,
     pub(super) queued: usize,
-    /// Events, where the others count keys.
+    /// The number of events in flight. The other totals count keys.
     pub(super) busy: usize,
-    /// Waiting and given up.
+    /// The number of waiting keys whose first event is to be dead-lettered.
     pub(super) given_up: usize,
     pub(super) pending: u64,
     pub(super) buffered_bytes: usize,

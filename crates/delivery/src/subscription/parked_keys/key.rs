@@ -12,22 +12,22 @@ use crate::judgement::Rejections;
 pub(in crate::subscription) struct ParkedKeyState {
     pub(in crate::subscription) from: Offset,
     pub(in crate::subscription) retry_at_ms: u64,
-    /// Matching events from `from` on.
+    /// The number of matching events at or above `from`.
     pub(in crate::subscription) pending: u64,
     pub(in crate::subscription) phase: Phase,
-    /// Events of the buffer that are in flight behind the first one; only while the key is busy.
+    /// The number of buffered events in flight after the first. Nonzero only while the key is busy.
     pub(in crate::subscription) followers: usize,
     pub(in crate::subscription) failures: KeyFailures,
-    /// Set when the event at `from` is given up and its dead letter could not be written yet.
+    /// Set if the event at `from` must be dead-lettered and the write has not succeeded yet.
     pub(in crate::subscription) given_up: Option<GivenUp>,
     /// The next events of the key, read from the log up to `scanned_to`.
     pub(in crate::subscription) buffer: VecDeque<BufferedEvent>,
     pub(in crate::subscription) scanned_to: Offset,
     pub(in crate::subscription) append_time: Option<Timestamp>,
-    /// The key is not read before this, after a read that failed: an expired key is due at any time, and would be read
-    /// again without a pause.
+    /// The earliest time to retry a failed read. An expired key is always due, so it would otherwise be read in a tight
+    /// loop.
     pub(super) read_retry_at_ms: u64,
-    /// The key is among those that were proposed as parked.
+    /// Whether the key has been proposed as parked.
     pub(super) is_proposed: bool,
 }
 
@@ -36,14 +36,14 @@ pub(in crate::subscription) struct ParkedKeyState {
 pub(in crate::subscription) struct KeyFailures {
     /// Failed attempts.
     pub(in crate::subscription) attempts: u32,
-    /// The sink's count of deliveries when the event failed last.
+    /// The sink's delivery count when the event last failed.
     pub(in crate::subscription) at_deliveries: Option<u64>,
     pub(in crate::subscription) rejections: Option<Rejections>,
-    /// The event was in a batch that failed: its own outcome has to tell.
+    /// Whether the event was in a failed batch and must be retried alone to get its own outcome.
     pub(in crate::subscription) send_alone: bool,
 }
 
-/// Reason of a dead letter.
+/// The reason an event is being dead-lettered.
 #[derive(Clone, Debug)]
 pub(in crate::subscription) struct GivenUp {
     pub(in crate::subscription) reason: Reason,
@@ -80,7 +80,7 @@ impl ParkedKeyState {
         }
     }
 
-    /// The first event is delivered or given up.
+    /// Advances past the first event after it is delivered or dead-lettered.
     pub(super) fn pass(&mut self, now_ms: u64) {
         let offset = self.from;
         self.pending -= 1;
@@ -99,12 +99,12 @@ impl ParkedKeyState {
         KeyScan { key, from, first_only: self.failures.attempts > 0 && from == self.from }
     }
 
-    /// The log could not be read at the key's position.
+    /// Records that the log could not be read at the key's position.
     pub(in crate::subscription) fn read_failed(&mut self, retry_at_ms: u64) {
         (self.phase, self.retry_at_ms, self.read_retry_at_ms) = (Phase::Waiting, retry_at_ms, retry_at_ms);
     }
 
-    /// The first event has failed: the others leave memory.
+    /// Drops the buffered events after the first one fails.
     pub(in crate::subscription) fn drop_buffer(&mut self) {
         self.buffer = VecDeque::new();
         self.scanned_to = self.from;

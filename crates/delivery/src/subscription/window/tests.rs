@@ -31,7 +31,7 @@ fn settled_events_occupy_the_window_until_they_are_released() {
 }
 
 #[test]
-fn one_event_may_exceed_the_bytes_alone() {
+fn single_event_may_exceed_the_byte_limit() {
     let mut window = window(10, 100);
     assert!(window.has_room(5_000, 0));
     window.admit(event(1, 1, 5_000));

@@ -127,7 +127,7 @@ fn rejected_event_is_a_dead_letter_when_it_is_rejected_again_after_a_delivery_on
 }
 
 #[test]
-fn event_that_must_not_be_sent_is_given_up_before_later_events_of_its_key_are_sent() {
+fn unsendable_event_is_dead_lettered_before_later_events_of_its_key_are_sent() {
     let mut world = handed_over_with_invalid(&[1, 1, 2], 0);
     let items = world.attempt(BATCH);
     assert_eq!(offsets(&items), [2]);
@@ -154,7 +154,7 @@ fn event_that_must_not_be_sent_waits_for_earlier_events_of_its_key() {
 }
 
 #[test]
-fn event_too_large_for_the_sink_is_given_up_without_an_attempt() {
+fn oversized_event_is_dead_lettered_without_an_attempt() {
     let mut world = handed_over(&[1, 2]);
     let small = Abilities { event_bytes_max: 4, ..BATCH };
     assert!(world.attempt(small).is_empty());
@@ -165,7 +165,7 @@ fn event_too_large_for_the_sink_is_given_up_without_an_attempt() {
 }
 
 #[test]
-fn refused_event_starts_no_probe() {
+fn unsendable_event_starts_no_probe() {
     let mut world = handed_over(&[1]);
     world.breaker.trip(0, |_| 0);
     let small = Abilities { event_bytes_max: 4, ..BATCH };
@@ -217,7 +217,7 @@ fn failed_atomic_batch_parks_no_key_before_each_event_was_tried_alone() {
 }
 
 #[test]
-fn batches_of_a_parked_key_leave_a_crash_no_more_than_a_window_to_repeat() {
+fn parked_key_batches_limit_crash_duplicates_to_one_window() {
     let atomic = Abilities { batch_events_max: WINDOW - 1, ..SINGLE };
     let mut world = World::new([vec![1; 3 * WINDOW], vec![2, 3, 4]].concat(), 0);
     world.fan_out(1);

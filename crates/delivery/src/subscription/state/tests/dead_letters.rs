@@ -19,7 +19,7 @@ fn wait(world: &mut World) {
 }
 
 #[test]
-fn retention_settles_without_a_dead_letter_when_the_stream_is_full_or_the_disk() {
+fn retention_settles_without_a_dead_letter_when_the_stream_or_disk_is_full() {
     let table = [
         (DeadLetterFailure::DiskFull, Reason::Retention),
         (DeadLetterFailure::OverQuota, Reason::DeadLetterBudget),
@@ -123,7 +123,7 @@ fn expired_parked_key_whose_read_fails_is_read_again_after_a_pause() {
 }
 
 #[test]
-fn retention_does_not_wait_for_the_next_try_of_a_key_that_found_no_room() {
+fn retention_does_not_wait_for_the_retry_of_a_key_that_could_not_be_parked() {
     let mut world = handed_over(&[1, 2, 3]);
     for offset in 0..3 {
         let items = world.attempt(SINGLE);

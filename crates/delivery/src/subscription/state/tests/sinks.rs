@@ -97,7 +97,7 @@ proptest! {
 }
 
 #[test]
-fn one_event_that_never_passes_keeps_no_healthy_sink_closed() {
+fn permanently_failing_event_does_not_block_a_healthy_sink() {
     // The bad event is the first to meet an outage of all keys.
     let tempers = [Temper::Down, Temper::Takes, Temper::Takes, Temper::Takes];
     let mut world = World::patient((0..400).map(|event| event % 4).collect(), 4);
@@ -141,7 +141,7 @@ fn throttled_batch_stays_a_batch_and_counts_no_attempt() {
 }
 
 #[test]
-fn withheld_batch_is_attempted_again_as_if_it_had_not_been() {
+fn withheld_batch_is_retried_without_counting_an_attempt() {
     let abilities = Abilities { batch_events_max: 4, atomic_batch: true, ..SINGLE };
     let mut world = batches::handed_over(&[1, 2, 2, 3]);
     world.breaker.trip(0, |_| 0);
