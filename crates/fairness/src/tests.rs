@@ -1,4 +1,4 @@
-//! No owner takes all of a limit, and all of it comes back.
+//! Tests that no owner can exhaust a limit and that all capacity is released.
 
 use tokio::task::yield_now;
 

@@ -1,6 +1,6 @@
-//! The whole path over real partitions and a real catalog, with files and sinks in memory.
+//! Delivery tests with real partitions and a real catalog, using in-memory files and sinks.
 //!
-//! Whatever settles, the account of every subscription is checked: see [`World::settled`].
+//! [`World::settled`] also verifies the subscription's counters.
 
 mod atomic;
 mod catalog;
@@ -51,7 +51,7 @@ use crate::{
     query::{DeadLetterQuery, Queries, State, SubscriptionStats},
 };
 
-/// Longer than anything here takes on a busy machine; a test that waits this long has failed.
+/// The timeout for every wait, generous enough for a busy machine.
 const DEADLINE: Duration = Duration::from_secs(30);
 const PARTITIONS: u16 = 2;
 const WINDOW: usize = 16;
@@ -75,7 +75,7 @@ struct Setup {
     cache_bytes: u64,
 }
 
-/// A node of one account.
+/// A node with one account.
 struct World {
     machine: Machine,
     catalog: Catalog,
@@ -138,7 +138,7 @@ impl Setup {
         self.dead_letter_quota = Quota::Limit { account_bytes_max, stream_bytes_max };
     }
 
-    /// Little is enough for the log to have something to trim.
+    /// Uses small segments, so that a few events are enough for a trim.
     fn of_small_segments() -> Self {
         let mut setup = Self::default();
         setup.partition.segment_bytes = 4 << 10;
@@ -236,7 +236,7 @@ impl World {
         Self { machine, catalog, events, dead_letters, locations, store, delivery, key }
     }
 
-    /// Power off and on again: only what was synced is left, and nothing of this process.
+    /// Simulates a power failure. Only synced data survives.
     async fn crash(self) -> Self {
         let Self { machine, catalog, events, dead_letters, store, delivery, key, .. } = self;
         delivery.cancel.cancel();
@@ -246,7 +246,7 @@ impl World {
         Self::open(Machine { fs, ..machine }, Some(key)).await
     }
 
-    /// An orderly stop and start.
+    /// Shuts down gracefully and starts again.
     async fn restart(self) -> Self {
         let Self { machine, catalog, events, dead_letters, store, delivery, key, .. } = self;
         delivery.shutdown(Duration::from_secs(5)).await;
@@ -294,7 +294,7 @@ impl World {
         self.catalog.create_sink(self.tenant(), new_sink(webhook(name))).await.unwrap()
     }
 
-    /// A sink and a subscription of `types` to it, from now on, in effect.
+    /// Creates a sink and a subscription to `types`, and waits until it is in effect.
     async fn subscribe(&self, sink: &str, types: &[&str]) -> Arc<Subscription> {
         for name in types {
             let view = self.catalog.view();
@@ -347,8 +347,8 @@ impl World {
         stats
     }
 
-    /// After `before` events, publishes deliverable ones of type `order`, numbered from 10,000 on, until the subscription has given up
-    /// `dead_letters` others: each delivery proves that the sink takes events. Returns the number of published ones.
+    /// Publishes deliverable `order` events, numbered from 10,000, until `dead_letters` others are dead-lettered. Each
+    /// delivery shows that the sink is healthy. `before` events were published earlier. Returns the number published.
     async fn deliver_until_given_up(
         &self,
         subscription: &Subscription,
@@ -396,7 +396,7 @@ impl World {
             .unwrap_or_else(|_| panic!("waited in vain: {:#?}", self.stats(subscription)))
     }
 
-    /// Waits until `matched` events are matched, all are settled, and the replicated account says the same.
+    /// Waits until `matched` events are matched and settled, and the replicated counters agree.
     async fn settled(&self, subscription: &Subscription, matched: u64) -> SubscriptionStats {
         let stats =
             self.stats_when(subscription, |stats| stats.matched == matched && stats.pending == 0).await;
@@ -409,7 +409,7 @@ impl World {
                         || Some(partition.counters(subscription.account, subscription.id)?.counters);
                     let before = counters()?;
                     let record = partition.progress(subscription.id).and_then(|(_, record)| record);
-                    // Else an advance was applied between the looks.
+                    // If they differ, an advance was applied between the reads.
                     (counters()? == before).then_some((before, record))
                 });
                 let (sum, records) = counters.fold((0, 0), |(sum, records), (counters, record)| {
@@ -427,7 +427,7 @@ impl World {
         stats
     }
 
-    /// Watches of the leaders that run now; see [`began_anew`].
+    /// Watches of the leaders that run now; see [`leader_restarted`].
     fn leaders(&self) -> Vec<watch::Receiver<Option<Arc<LeaderContext>>>> {
         let slots = self.delivery.slots.borrow().clone();
         let leaders = slots.values().map(|slot| slot.leader.subscribe());
@@ -439,7 +439,7 @@ impl World {
             .collect()
     }
 
-    /// Damages everything but the beginning of the oldest segment of a partition whose log is in a directory so called.
+    /// Corrupts all but the start of the oldest segment in the named partition directory.
     fn damage(&self, partition: &str) {
         let fs = &self.machine.fs;
         let is_segment = |path: &std::path::PathBuf| {
@@ -459,9 +459,9 @@ impl World {
     }
 }
 
-/// True if a leader ended or another one began since [`World::leaders`]. A leader that begins anew starts from what is
-/// replicated, and rightly repeats up to a window of each subscription: no test without a crash expects that.
-fn began_anew(leaders: &[watch::Receiver<Option<Arc<LeaderContext>>>]) -> bool {
+/// Returns true if a leader exited or started since [`World::leaders`]. A restarted leader may resend up to one window
+/// per subscription, which tests without a crash do not expect.
+fn leader_restarted(leaders: &[watch::Receiver<Option<Arc<LeaderContext>>>]) -> bool {
     // A slot that is gone has no leader.
     leaders.iter().any(|leader| leader.has_changed().unwrap_or(true))
 }
@@ -545,7 +545,7 @@ fn sorted(delivered: &[Delivered]) -> Vec<usize> {
     numbers
 }
 
-/// First deliveries of each key are in the order of publication.
+/// Asserts that each key's first deliveries are in publish order.
 fn check_order(delivered: &[Delivered]) {
     let mut newest: BTreeMap<KeyHash, usize> = BTreeMap::new();
     let mut seen = std::collections::BTreeSet::new();

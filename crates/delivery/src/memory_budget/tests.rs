@@ -1,4 +1,4 @@
-//! The budget holds, and all of it comes back.
+//! Tests that the budget is enforced and that all memory is released.
 
 use futures_util::FutureExt;
 

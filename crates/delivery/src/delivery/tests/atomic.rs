@@ -4,7 +4,7 @@ use super::*;
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
-/// A subscription whose sink takes eight events together, or none of them.
+/// Creates a subscription whose sink accepts atomic batches of eight events.
 async fn batched(world: &World) -> (Arc<Subscription>, Arc<MemorySink>) {
     let held = world.subscribe("held", &["order"]).await;
     let sink = world.sink("held");
@@ -12,7 +12,7 @@ async fn batched(world: &World) -> (Arc<Subscription>, Arc<MemorySink>) {
     (held, sink)
 }
 
-/// Publishes while the sink hangs, so that batches are full when it goes on.
+/// Publishes while the sink hangs, so that batches are full when it resumes.
 async fn publish_together(world: &World, held: &Subscription, sink: &MemorySink) {
     sink.hang();
     world.publish("order", &KEYS, 0..1).await;

@@ -223,7 +223,7 @@ async fn subscriptions_are_created_changed_and_deleted_while_another_one_is_busy
             assert_eq!((stats.state, stats.pending), (State::Deleted, 0));
             let delivered = stats.delivered;
             let sent = world.sink(&format!("other{round}")).delivered().len() as u64;
-            // An answer that was under way when it was deleted is not waited for.
+            // Deletion does not wait for in-flight responses.
             assert!((sent - KEYS.len() as u64..=sent).contains(&delivered), "{delivered} of {sent}");
         }
     };
@@ -242,7 +242,7 @@ async fn shutdown_does_not_wait_for_attempts_of_a_deleted_subscription() {
     world.sink("deleted").hang();
     world.publish("order", &KEYS, 0..5).await;
     timeout(DEADLINE, world.sink("deleted").attempts_when(|attempts| attempts.running == 5)).await.unwrap();
-    // A change that is refused, so that the next one, the deletion, is not done at once.
+    // Propose a change that is rejected, so that the following deletion is delayed.
     let Subscription { id, account, start, .. } = Subscription::clone(&refused);
     let filter = [].into();
     let attach = fanfare_partition::Attach {
@@ -259,7 +259,7 @@ async fn shutdown_does_not_wait_for_attempts_of_a_deleted_subscription() {
     let mut changed = slot.changed.subscribe();
     let before = *changed.borrow();
     world.catalog.set_paused(world.tenant(), refused.id, true).await.unwrap();
-    // Seen in the catalog, refused.
+    // Wait until the change is read from the catalog and rejected.
     timeout(DEADLINE, changed.wait_for(|now| *now >= before + 2)).await.unwrap().unwrap();
     world.catalog.delete_subscription(world.tenant(), deleted.id).await.unwrap();
     timeout(DEADLINE, changed.wait_for(|now| *now >= before + 3)).await.unwrap().unwrap();

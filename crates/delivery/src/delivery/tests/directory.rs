@@ -1,4 +1,4 @@
-//! Partitions that come, go and move while deliveries run.
+//! Partitions that are added, removed and moved during delivery.
 
 use std::{
     future::ready,
@@ -14,7 +14,7 @@ use super::{dead_letters::dead_letters, *};
 
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-/// The way to a leader that is another broker; the partition behind it is the test's own.
+/// A fake remote leader, backed by a partition that the test owns.
 #[derive(Default)]
 struct Peer {
     partition: OnceLock<Partition>,
@@ -125,7 +125,7 @@ async fn restarted_leader_resends_only_unreplicated_events_and_counts_them_once(
     world.led(home.id(), false).await;
     // The slot is gone before its leader has ended.
     let ended = async {
-        while !began_anew(&leaders) {
+        while !leader_restarted(&leaders) {
             tokio::task::yield_now().await;
         }
     };

@@ -1,4 +1,4 @@
-//! A change of types holds from the offset where it is attached, whatever is pending and whenever the node crashes.
+//! An event type change applies from the offset where it is attached, regardless of backlogs and crashes.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::*;
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 impl World {
-    /// Changes the filter and waits until it is in effect. Gives its first offset.
+    /// Changes the filter, waits until it is in effect and returns its first offset.
     async fn change_filter(&self, subscription: &Subscription, types: &[&str]) -> Offset {
         let sink =
             self.catalog.view().account(subscription.account).unwrap().sinks[&subscription.sink].clone();
@@ -191,7 +191,7 @@ async fn change_beyond_the_limit_takes_effect_when_the_backlog_has_passed_an_ear
         let home = world.delivery.shard(orders.account)[0];
         let why = world.delivery.unreconciled(home, orders.account, orders.id);
         assert!(matches!(why, ReconcileError::Backlog { .. }), "{why}");
-        // The refused change is tried again each second; others do not wait for it.
+        // The rejected change is retried every second and does not block others.
         let started = Instant::now();
         for name in ["first", "second", "third"] {
             world.subscribe(name, &["order"]).await;

@@ -1,4 +1,4 @@
-//! The memory of deliveries has one budget: hanging sinks of one account take their part and no other's.
+//! The memory budget. An account with hanging sinks cannot use other accounts' shares.
 
 use futures_util::FutureExt;
 
@@ -10,7 +10,7 @@ const NODE_BYTES: usize = 4 << 20;
 const ACCOUNT_BYTES: usize = 1 << 20;
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-/// The windows of a hundred subscriptions need several times the part of an account.
+/// Sets a budget several times smaller than the windows of 100 subscriptions.
 fn setup() -> Setup {
     let mut setup = Setup::default();
     setup.delivery.window_events = 64;
@@ -35,7 +35,7 @@ impl World {
         timeout(DEADLINE, waited).await.unwrap_or_else(|_| panic!("{} bytes are held", self.memory_used()));
     }
 
-    /// From now on the world is that of a new account. Returns the key of the one before.
+    /// Switches to a new account and returns the previous account's key.
     async fn become_other_account(&mut self) -> String {
         let account = self.catalog.create_account("other").await.unwrap();
         let key = NewKey::generate(&**Environment::system().random(), fanfare_catalog::Role::Admin);

@@ -19,8 +19,8 @@ async fn every_matched_event_is_delivered_once_and_in_order_per_key() {
     let stats = world.settled(&orders, 400).await;
     assert_eq!((stats.delivered, stats.state), (400, State::Active));
     assert_eq!(world.settled(&all, 500).await.delivered, 500);
-    // Before the deliveries are looked at: repeats have their cause in the message.
-    assert!(!began_anew(&leaders), "deliveries of a partition began anew");
+    // Check this first, because a leader restart would explain any duplicates.
+    assert!(!leader_restarted(&leaders), "a delivery leader restarted");
     let delivered = world.sink("orders").delivered();
     check_order(&delivered);
     assert_eq!(sorted(&delivered), (0..600).filter(|number| number % 60 < 40).collect::<Vec<_>>());

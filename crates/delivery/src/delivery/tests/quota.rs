@@ -1,4 +1,4 @@
-//! The quota of dead letters: held events, room after a trim, restarts, and other accounts.
+//! The dead letter quota: held events, trims, restarts and other accounts.
 
 use fanfare_partition::AppendError;
 
@@ -8,7 +8,7 @@ use super::{
 };
 
 const OTHER: AccountId = AccountId::from_bytes([9; 16]);
-/// Sizes of the events with which a quota is filled, down to where the smallest dead letter finds no room.
+/// Decreasing event sizes that fill a quota until not even the smallest dead letter fits.
 const SIZES: [usize; 5] = [512 << 10, 32 << 10, 2 << 10, 128, 1];
 
 /// A node whose sink `orders` rejects every event of the key `poison`.
@@ -33,7 +33,7 @@ impl World {
         self.delivery.context.dead_letters.append(account, KeyHash::of("a"), &record).await
     }
 
-    /// Uses up the quota with dead letters of `account`; their number.
+    /// Fills the quota with dead letters for `account` and returns their count.
     async fn fill(&self, of: &Subscription, account: AccountId) -> u64 {
         let mut written = 0;
         for size in SIZES {
@@ -61,7 +61,7 @@ impl World {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn event_over_quota_is_held_until_a_trim_frees_space() {
     let mut setup = Setup::default();
-    // More than what a trim gives back at once.
+    // More than a single trim frees.
     setup.limit_dead_letters(24 << 20, 1 << 30);
     setup.partition.entry_bytes_max = 1 << 20;
     let (world, orders) = rejecting(setup).await;
@@ -124,7 +124,7 @@ async fn dead_letter_written_before_a_crash_is_not_rejected_as_over_quota() {
     world.publish("order", &["poison"], 0..5).await;
     world.stats_when(&orders, |stats| stats.dead_lettered == 2).await;
     assert_eq!(dead_letters(&world, &orders).await.len(), 2);
-    // The dedup window of the stream forgets them.
+    // Move past the stream's deduplication window.
     world.machine.clock.advance_ms(10_000);
 
     world.machine.setup.delivery.advance_interval_ms = 20;

@@ -2,7 +2,7 @@ use super::{dead_letters::dead_letters, *};
 
 const KEYS: [&str; 9] = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
 
-/// All numbers below `count` at least once, in order per key, repeats within one window.
+/// Asserts that every number below `count` arrived in per-key order, with at most one window of duplicates.
 fn check_redelivery(delivered: &[Delivered], count: usize, crashes: usize) {
     check_order(delivered);
     let mut each = sorted(delivered);
@@ -40,7 +40,7 @@ async fn backlog_survives_a_crash_during_an_outage() {
     check_redelivery(&world.sink("orders").delivered(), 250, 0);
 }
 
-/// Waits until an advance says that the sink of the subscription is not sent to.
+/// Waits until the sink's outage is replicated.
 async fn outage_is_replicated(world: &World, orders: &Subscription) {
     let replicated = async {
         let mut ticks = interval(Duration::from_millis(2));
@@ -68,7 +68,7 @@ async fn restart_in_an_outage_begins_with_one_probe() {
     let world = world.crash().await;
     let before = sink.attempts().started;
     timeout(DEADLINE, sink.attempts_when(|attempts| attempts.running > 0)).await.expect("the sink is probed");
-    // The probe hangs: whatever comes, nothing else is sent.
+    // The probe hangs, so nothing else is sent.
     world.publish("order", &KEYS, 200..250).await;
     world.stats_when(&orders, |stats| stats.matched == 250).await;
     assert_eq!((sink.attempts().started - before, sink.attempts().running), (1, 1));
@@ -173,7 +173,7 @@ async fn event_with_a_dead_letter_from_before_a_crash_is_not_delivered_after_it(
     world.stats_when(&orders, |stats| stats.dead_lettered == 1).await;
     world.sink("orders").heal_key(poison);
     world.stats_when(&orders, |stats| stats.delivered == 1).await;
-    // The dedup window of the stream forgets the dead letter.
+    // Move past the stream's deduplication window.
     world.machine.clock.advance_ms(10_000);
 
     world.machine.setup.delivery.advance_interval_ms = 20;

@@ -196,7 +196,7 @@ async fn paused_node_neither_sends_nor_expires_events_until_restarted_unpaused()
     let mut world = world.restart().await;
     for start in (0..400).step_by(10) {
         world.publish("order", &KEYS, start..start + 10).await;
-        // All that is older exceeds the retention, and the next check finds it.
+        // Move all earlier events past retention before the next check.
         world.machine.clock.advance_ms(10_000);
         let matched = u64::try_from(start + 10).unwrap();
         world.stats_when(&orders, |stats| stats.matched == matched && stats.state == State::NodePaused).await;

@@ -20,7 +20,7 @@ fn offsets(items: &[AttemptItem]) -> Vec<u64> {
     items.iter().map(|item| item.event.offset.0).collect()
 }
 
-/// A world whose machine is live and was handed these events.
+/// Creates a live state machine that has received these events from the fan-out.
 pub(super) fn handed_over(keys: &[u64]) -> World {
     let mut world = World::new(keys.to_vec(), 0);
     world.fan_out(keys.len() as u64);
@@ -90,7 +90,7 @@ pub(super) fn rejected_again(world: &mut World) -> Vec<AttemptItem> {
     world.attempt(SINGLE)
 }
 
-/// Ends the running reads well.
+/// Completes the running reads successfully.
 pub(super) fn end_reads(world: &mut World) {
     for work in std::mem::take(&mut world.works) {
         match work {

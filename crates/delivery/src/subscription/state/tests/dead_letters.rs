@@ -1,4 +1,4 @@
-//! Dead letters that cannot be written: held events, and events that retention overtakes.
+//! Failed dead letter writes: held events, and events that expire while held.
 
 use fanfare_partition::ParkedKey;
 
@@ -12,7 +12,7 @@ fn refuse(world: &mut World, why: DeadLetterFailure) {
     world.on(SubscriptionEvent::DeadLetterFailed { request, why });
 }
 
-/// Passes the time until the next try.
+/// Advances the clock to the next retry.
 fn wait(world: &mut World) {
     assert!(dead_letters(world).is_empty(), "the dead letter waits before the next try");
     world.now_ms = world.tick().wake_at_ms.expect("the dead letter is tried again");

@@ -1,4 +1,4 @@
-//! Events and subscriptions that come to an end otherwise than by a delivery.
+//! Lost events and detached subscriptions.
 
 use super::*;
 

@@ -1,7 +1,7 @@
-//! Outages of every kind, share and number of keys, against a ledger that the receiver keeps: what the sink takes again
-//! within the retention is lost by nobody.
+//! Runs outages of every kind, failure rate and key count against the receiver's ledger. No event may be lost if the
+//! sink recovers within the retention period.
 //!
-//! The state machine and the circuit breaker run with the node's default policy on a clock of their own.
+//! The state machine and circuit breaker use the node's default policy and a simulated clock.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::*;
 
 const OUTAGE_MS: std::ops::Range<u64> = 2_000..32_000;
 const PUBLISHED_UNTIL_MS: u64 = 34_000;
-/// An outage that has ended leaves no event waiting for longer.
+/// The time within which the backlog must drain after an outage.
 const DRAINED_MS: u64 = 15 * 60_000;
 const ADVANCE_INTERVAL_MS: u64 = 50;
 const FAN_OUT_INTERVAL_MS: u64 = 20;
@@ -42,13 +42,13 @@ const FAULTS: [Fault; 7] = [
 #[derive(Clone, Copy, Debug)]
 struct Scenario {
     fault: Fault,
-    /// Of a thousand requests during the outage.
+    /// Failures per 1,000 requests during the outage.
     failing: u64,
     keys: u64,
     events: u64,
 }
 
-/// The receiver's own account of what it has taken.
+/// The receiver's record of the events it accepted.
 #[derive(Default)]
 struct Receiver {
     requests: u64,
@@ -197,12 +197,12 @@ impl Run {
         ScannedKey { key, scanned_to: if is_all { end } else { last }, events, failed: false }
     }
 
-    /// The receiver gets a request: the answer, and the time that it takes.
+    /// Simulates a request and returns the response and its latency.
     fn request(&mut self, item: &AttemptItem) -> (Answer, u64) {
         self.receiver.requests += 1;
         let (fault, draw) = (self.scenario.fault, self.draw());
         let fails = OUTAGE_MS.contains(&self.now_ms) && draw % 1_000 < self.scenario.failing;
-        // A request that is lost on its way back was taken all the same.
+        // The receiver accepts the event even if the response is lost.
         let is_taken = !fails || matches!(fault, Fault::Reset | Fault::Timeout) && draw & (1 << 40) > 0;
         if is_taken {
             self.receiver.accept(item.event.key.0, item.event.offset.0);

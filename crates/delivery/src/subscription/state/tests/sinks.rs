@@ -1,10 +1,10 @@
-//! Sinks that take some keys and fail others: who is held back, and for how long.
+//! Sinks that accept some keys and fail others.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// Answers for the events of each key.
+/// How the sink responds to one key's events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Temper {
     Takes,
@@ -15,7 +15,7 @@ enum Temper {
 }
 
 impl World {
-    /// Runs until `done`, with a sink of these tempers. Returns the requests made.
+    /// Runs until `done` with these per-key behaviors. Returns the number of requests.
     fn serve(&mut self, tempers: &[Temper], rounds_max: usize, done: impl Fn(&Self) -> bool) -> usize {
         let mut requests = 0;
         for _ in 0..rounds_max {
@@ -90,7 +90,7 @@ proptest! {
         let counters = world.machine.counters();
         let given_up = counters.settled.keys().filter(|outcome| **outcome != Outcome::Delivered);
         prop_assert!(given_up.clone().all(|outcome| *outcome == Outcome::DeadLettered(Reason::Rejected)));
-        // The sink takes everything from here on.
+        // The sink accepts everything from here on.
         world.heal();
         prop_assert_eq!(world.settled.len(), world.log.len());
     }

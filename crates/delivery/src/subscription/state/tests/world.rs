@@ -1,4 +1,4 @@
-//! A world around one state machine: a log, a leader's steps, a sink, and what was replicated.
+//! A test harness for one state machine that models the log, the leader, the sink and the replicated state.
 
 use super::*;
 
@@ -13,7 +13,7 @@ pub(super) enum How {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Memory {
     Free,
-    /// Nothing gets more, but for one event where there is none.
+    /// Memory is exhausted, except for one event when none is loaded.
     Taken,
 }
 
@@ -151,7 +151,7 @@ impl World {
         self.settled.difference(&durable).filter(|offset| self.delivered_since_crash.contains(offset)).count()
     }
 
-    /// Promises that hold after every event.
+    /// Asserts the invariants that must hold after every input.
     pub(super) fn check(&self) {
         let counters = self.machine.counters();
         let settled: u64 = counters.settled.values().sum();
@@ -352,7 +352,7 @@ impl World {
         }
     }
 
-    /// Settlements that were not replicated are forgotten and may come again: at most a window of them.
+    /// Simulates a crash. Unreplicated settlements, at most one window, are lost and may be repeated.
     pub(super) fn crash(&mut self) {
         self.proposed = None;
         self.works.clear();
@@ -382,7 +382,7 @@ impl World {
             .all(|&offset| newest.insert(self.key(offset), offset).is_none_or(|before| before < offset))
     }
 
-    /// Everything works from here on: all published events are settled.
+    /// Stops all failures and runs until every published event is settled.
     pub(super) fn heal(&mut self) {
         self.memory = Memory::Free;
         self.on(SubscriptionEvent::MemoryFreed);
