@@ -3,7 +3,7 @@
 use std::{cell::Cell, collections::BTreeSet, time::Instant};
 
 use fanfare_proto::v1::{DeliverySettings, Sink, WebhookSink, sink::Kind};
-use fanfare_testkit::{ReceivedRequest, answer_with};
+use fanfare_testkit::{ReceivedRequest, response_with};
 use fanfare_tests::client::assert_accounted;
 
 use super::*;
@@ -15,7 +15,7 @@ const EVENTS_PER_ROUND: usize = 200;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_events_are_dead_lettered_once_across_leader_changes() -> anyhow::Result<()> {
     let is_poison = |request: &ReceivedRequest| String::from_utf8_lossy(&request.body).contains("poison");
-    let answer = move |request: &_| answer_with(if is_poison(request) { 400 } else { 200 }, "");
+    let answer = move |request: &_| response_with(if is_poison(request) { 400 } else { 200 }, "");
     let receiver = fanfare_testkit::Receiver::start(answer).await;
     let cluster = Cluster::start(&SETTINGS).await?;
     let clients = clients(&cluster, &cluster.key()?).await?;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use fanfare_testkit::{Receiver, answer_with, eventually};
+use fanfare_testkit::{Receiver, eventually, response_with};
 use fanfare_tests::{
     client::{Client, event},
     node::Node,
@@ -91,7 +91,7 @@ async fn metrics_match_documentation_and_track_events() -> anyhow::Result<()> {
     // The receiver permanently rejects one event and accepts all others.
     let taking = Receiver::start(|request| {
         let is_refused = String::from_utf8_lossy(&request.body).contains("refused");
-        answer_with(if is_refused { 400 } else { 200 }, "")
+        response_with(if is_refused { 400 } else { 200 }, "")
     });
     let (taking, failing) = (taking.await, Receiver::answering(503).await);
     let taken = client.subscribe(TAKEN, &taking.url()).await?;

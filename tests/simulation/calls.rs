@@ -1,6 +1,6 @@
 //! Tracks in-flight publish calls and the outcomes of completed ones.
 
-use fanfare_ingest::{Committed, Refusal};
+use fanfare_ingest::{Committed, Rejection};
 use fanfare_partition::AppendError;
 use fanfare_raft::Timing;
 use parking_lot::Mutex;
@@ -36,11 +36,12 @@ impl<'a> Call<'a> {
     }
 
     /// Records the response and returns the call's latency.
-    pub(crate) fn answer(self, outcomes: &[Result<Committed, Refusal>]) -> Duration {
+    pub(crate) fn answer(self, outcomes: &[Result<Committed, Rejection>]) -> Duration {
         let (mut counts, waited) = (self.counts.lock(), self.began.elapsed());
         let refusals = || outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
         counts.certain += u64::from(refusals().all(is_certain));
-        let is_full = |refusal: &Refusal| matches!(refusal, Refusal::Append(AppendError::DiskFull { .. }));
+        let is_full =
+            |refusal: &Rejection| matches!(refusal, Rejection::Append(AppendError::DiskFull { .. }));
         counts.refused_for_full_disk += u64::from(refusals().any(is_full));
         let is_late = waited > Duration::from_millis(Timing::default().heartbeat_ms);
         if is_late && outcomes.iter().any(Result::is_ok) {

@@ -8,7 +8,7 @@ use std::{
 
 use fanfare_catalog::{NewKey, Tenant};
 use fanfare_environment::{Environment, Simulation};
-use fanfare_ingest::{ReadError, ReadRefusal};
+use fanfare_ingest::{ReadError, ReadRejection};
 use fanfare_model::PartitionId;
 use fanfare_node::Node;
 use fanfare_raft::Role;
@@ -294,8 +294,8 @@ impl Running {
                 self.world.count("a flipped bit was reported");
                 continue;
             }
-            let refusal = error.downcast_ref::<ReadRefusal>();
-            let is_lost = matches!(refusal, Some(ReadRefusal::Read(ReadError::DataLoss { .. })));
+            let refusal = error.downcast_ref::<ReadRejection>();
+            let is_lost = matches!(refusal, Some(ReadRejection::Read(ReadError::DataLoss { .. })));
             // Damage to one partition must not cause reads of another to fail.
             if is_lost || self.plan.damaged.is_some() {
                 self.report_failure(format!("{error:#}"));

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use fanfare_activity::AttemptBudget;
 use fanfare_catalog::{CatalogOptions, ViewStorage};
-use fanfare_cluster::{Founders, StreamOptions};
+use fanfare_cluster::{InitialMembers, StreamOptions};
 use fanfare_delivery::{DeliveryOptions, RetryPolicy};
 use fanfare_environment::Environment;
 use fanfare_ingest::{IngestLimits, ReadLimits};
@@ -122,7 +122,7 @@ impl Peers {
 
 fn founders() -> Vec<Member> {
     let addresses: Vec<_> = (1..=NODES).map(|node| format!("node-{node}")).collect();
-    Founders::new(&addresses[0], &addresses).expect("three addresses").members()
+    InitialMembers::new(&addresses[0], &addresses).expect("three addresses").members()
 }
 
 fn store_options() -> StoreOptions {

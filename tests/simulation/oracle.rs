@@ -8,7 +8,7 @@ use std::{
 };
 
 use fanfare_delivery::DeadLetter;
-use fanfare_ingest::{Committed, Refusal};
+use fanfare_ingest::{Committed, Rejection};
 use fanfare_model::Event;
 use serde_json::Value;
 
@@ -84,7 +84,7 @@ impl Oracle {
     pub(crate) fn record_outcome(
         &mut self,
         name: EventName,
-        outcome: &Result<Committed, Refusal>,
+        outcome: &Result<Committed, Rejection>,
         waited: Duration,
     ) {
         let committed = match outcome {
@@ -121,8 +121,8 @@ impl Oracle {
     }
 
     /// Checks the rejection that a producer received for reusing an event ID.
-    pub(crate) fn conflicted(&mut self, name: EventName, refusal: &Refusal) {
-        if let Refusal::Conflict { partition, offset } = refusal {
+    pub(crate) fn conflicted(&mut self, name: EventName, refusal: &Rejection) {
+        if let Rejection::Conflict { partition, offset } = refusal {
             self.verify(|oracle| oracle.identities.check_conflict(name, (*partition, offset.0)));
         }
     }

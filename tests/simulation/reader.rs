@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use fanfare_ingest::{ReadQuery, ReadRefusal};
+use fanfare_ingest::{ReadQuery, ReadRejection};
 use fanfare_model::{Event, StartAt};
 use fanfare_node::Node;
 use xxhash_rust::xxh3::xxh3_64;
@@ -18,7 +18,7 @@ pub(crate) async fn read(
     world: &World,
     node: &Node,
     account: &Account,
-) -> Result<Vec<SeenEvent>, ReadRefusal> {
+) -> Result<Vec<SeenEvent>, ReadRejection> {
     read_from(StartAt::Earliest, world, node, account).await
 }
 
@@ -29,7 +29,7 @@ pub(crate) async fn read_from(
     world: &World,
     node: &Node,
     account: &Account,
-) -> Result<Vec<SeenEvent>, ReadRefusal> {
+) -> Result<Vec<SeenEvent>, ReadRejection> {
     let query = ReadQuery {
         partition: Some(account.partition.into()),
         start,

@@ -2,7 +2,7 @@
 
 use std::{net::Ipv4Addr, sync::Arc};
 
-use fanfare_testkit::{ReceivedRequest, answer_with};
+use fanfare_testkit::{ReceivedRequest, response_with};
 use parking_lot::Mutex;
 
 /// One event of one request.
@@ -36,7 +36,7 @@ impl Receiver {
     pub async fn start_at(address: Ipv4Addr) -> Self {
         let shared = Arc::new(Shared::default());
         let handler = shared.clone();
-        let answer = move |request: &_| answer_with(handler.accept(request), "");
+        let answer = move |request: &_| response_with(handler.accept(request), "");
         let server = fanfare_testkit::Receiver::start_at(address, None, answer);
         Self { server: server.await, shared }
     }

@@ -25,7 +25,7 @@ pub struct ErrorCode {
 
 impl ErrorCode {
     /// An event was dead-lettered.
-    pub const GIVEN_UP: Self = Self::error(91300);
+    pub const DEAD_LETTERED: Self = Self::error(91300);
     /// An event reached the retention limit before it was delivered.
     pub const EXPIRED: Self = Self::error(91301);
     /// An undelivered event is about to reach the retention limit.
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn errors_are_reported_at_powers_of_ten_and_every_twenty_minutes() {
         let mut groups = ErrorGroups::default();
-        let key = ErrorKey { route: route(1), code: ErrorCode::GIVEN_UP, makes_event: true };
+        let key = ErrorKey { route: route(1), code: ErrorCode::DEAD_LETTERED, makes_event: true };
         for (minute, errors, reported) in
             [(0, 1005, &[1, 10, 100, 1000][..]), (19, 1, &[]), (20, 0, &[1006]), (40, 0, &[]), (41, 2, &[1])]
         {

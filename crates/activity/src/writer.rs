@@ -243,7 +243,7 @@ mod tests {
                 directory: Directory::new(locations.subscribe(), leader.clone()),
                 environment: host.environment().clone(),
             };
-            writer.recorder.error(route(1), ErrorCode::GIVEN_UP, "refused", None, Timestamp(1_000));
+            writer.recorder.error(route(1), ErrorCode::DEAD_LETTERED, "refused", None, Timestamp(1_000));
             let mut unwritten = Vec::new();
             for _ in 0..5 {
                 writer.write_recorded(INTERVAL, &mut unwritten).await;

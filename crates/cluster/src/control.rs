@@ -10,7 +10,7 @@ use fanfare_partition::{GroupMembership, LeadershipError, Partition, Role};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use crate::{Directory, TcpTransport, founders::FounderStanding};
+use crate::{Directory, TcpTransport, founders::BootstrapState};
 
 /// How long to wait for this node to observe the new leader after a leadership transfer.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
@@ -265,10 +265,10 @@ impl LeaderChangeError {
     }
 }
 
-fn is_running(response: Option<FounderStanding>, node: BrokerId) -> bool {
+fn is_running(response: Option<BootstrapState>, node: BrokerId) -> bool {
     match response {
-        Some(FounderStanding::Member(own) | FounderStanding::Founded(own)) => own.node == node.0,
-        Some(FounderStanding::Empty) | None => false,
+        Some(BootstrapState::Member(own) | BootstrapState::Founded(own)) => own.node == node.0,
+        Some(BootstrapState::Empty) | None => false,
     }
 }
 

@@ -9,34 +9,34 @@ const INITIAL_MEMBERS: usize = 3;
 /// The initial members of a cluster, identified by their peer addresses. Node ids are assigned from 1 in sorted address
 /// order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founders {
+pub struct InitialMembers {
     addresses: Vec<String>,
     /// The address of this node.
     own: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FoundersError {
+pub enum InitialMembersError {
     #[error("lists {count} nodes, but a cluster needs exactly three initial members")]
     Count { count: usize },
     #[error("lists {address} twice")]
     Twice { address: String },
 }
 
-impl Founders {
+impl InitialMembers {
     /// Creates the list. `own` is this node's address. It is one of `addresses` unless this node replaces a lost node
     /// at a new address.
     ///
     /// # Errors
     /// Fails unless there are exactly three distinct `addresses`.
-    pub fn new(own: &str, addresses: &[String]) -> Result<Self, FoundersError> {
+    pub fn new(own: &str, addresses: &[String]) -> Result<Self, InitialMembersError> {
         let mut addresses = addresses.to_vec();
         addresses.sort_unstable();
         if addresses.len() != INITIAL_MEMBERS {
-            return Err(FoundersError::Count { count: addresses.len() });
+            return Err(InitialMembersError::Count { count: addresses.len() });
         }
         if let Some([twice, _]) = addresses.array_windows().find(|[one, next]| one == next) {
-            return Err(FoundersError::Twice { address: twice.clone() });
+            return Err(InitialMembersError::Twice { address: twice.clone() });
         }
         Ok(Self { addresses, own: own.to_owned() })
     }
@@ -49,7 +49,7 @@ impl Founders {
 
     /// Returns whether `node` is the id of an initial member rather than a replacement node.
     #[must_use]
-    pub fn is_founder(node: u64) -> bool {
+    pub fn is_initial_member(node: u64) -> bool {
         node <= INITIAL_MEMBERS as u64
     }
 
@@ -84,7 +84,7 @@ impl Founders {
 
 /// The bootstrap state of an initial member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FounderStanding {
+pub enum BootstrapState {
     /// The node has no data directory.
     Empty,
     /// The node has an identity but has not confirmed that all initial members have one.
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn initial_member_ids_do_not_depend_on_list_order() {
         let founders = |own, list: &[&str]| {
-            Founders::new(own, &list.iter().map(ToString::to_string).collect::<Vec<_>>())
+            InitialMembers::new(own, &list.iter().map(ToString::to_string).collect::<Vec<_>>())
         };
         let (one, other) = (founders("b:1", &["c:1", "a:1", "b:1"]), founders("c:1", &["a:1", "b:1", "c:1"]));
         let (one, other) = (one.unwrap(), other.unwrap());

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use self::plan::{BootstrapStep, PeerState};
 use crate::{
-    founders::{FounderStanding, Founders},
+    founders::{BootstrapState, InitialMembers},
     peer::{HandshakeError, TcpTransport},
 };
 
@@ -36,7 +36,7 @@ pub struct BootstrapError(pub(crate) String);
 /// Runs the bootstrap protocol for this node.
 pub struct Founding {
     pub transport: TcpTransport,
-    pub founders: Arc<Founders>,
+    pub founders: Arc<InitialMembers>,
     pub environment: Environment,
 }
 
@@ -55,7 +55,7 @@ impl Founding {
             );
             return Ok(self.await_replacement().await);
         };
-        match self.decide(FounderStanding::Empty).await? {
+        match self.decide(BootstrapState::Empty).await? {
             BootstrapStep::Join { cluster } => Ok(ClusterMember { cluster, node }),
             BootstrapStep::AwaitReplacement => Ok(self.await_replacement().await),
             BootstrapStep::Finish | BootstrapStep::CreateCluster | BootstrapStep::Wait { .. } => {
@@ -87,12 +87,12 @@ impl Founding {
     /// # Errors
     /// Fails if another initial member belongs to a different cluster.
     pub async fn complete(&self, own: Identity) -> Result<(), BootstrapError> {
-        self.transport.stand_as(FounderStanding::Member(own));
-        self.decide(FounderStanding::Member(own)).await.map(drop)
+        self.transport.stand_as(BootstrapState::Member(own));
+        self.decide(BootstrapState::Member(own)).await.map(drop)
     }
 
     /// Polls the other members until the next step is something other than waiting.
-    async fn decide(&self, own: FounderStanding) -> Result<BootstrapStep, BootstrapError> {
+    async fn decide(&self, own: BootstrapState) -> Result<BootstrapStep, BootstrapError> {
         let mut last_logged = String::new();
         loop {
             let step = plan::next(own, self.founders.number(), &self.poll_others().await)?;

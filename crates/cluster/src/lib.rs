@@ -22,7 +22,7 @@ pub use self::{
     },
     directory::{Directory, Location, Locations, RouteError},
     forward::{AppendForwarder, NoForwarder, RemoteAppend},
-    founders::{FounderStanding, Founders, FoundersError},
+    founders::{BootstrapState, InitialMembers, InitialMembersError},
     founding::{BootstrapError, Founding},
     peer::{PeerTls, TcpTransport},
     replicas::{OpenError, Replicas, ReplicasParts, StreamOptions, append_limits},

@@ -32,7 +32,7 @@ pub(crate) use self::handshake::HandshakeError;
 pub use self::socket::PeerTls;
 use self::{dialled::DialledPeer, handshake::Handshake, socket::PeerSocket};
 use crate::{
-    founders::{FounderStanding, Founders},
+    founders::{BootstrapState, InitialMembers},
     roster::Roster,
 };
 
@@ -60,14 +60,14 @@ impl TcpTransport {
     /// each peer reports. Connection tasks are spawned on `tasks` and exit when the host is dropped.
     #[must_use]
     pub fn new(own: Identity, clock: Arc<MajorityClock>, tasks: TaskTracker) -> Self {
-        Self::with_standing(None, FounderStanding::Founded(own), clock, tasks)
+        Self::with_standing(None, BootstrapState::Founded(own), clock, tasks)
     }
 
     /// Like [`Self::new`], but for an initial member, which may not have an identity yet.
     #[must_use]
-    pub fn of_founder(
-        founders: Arc<Founders>,
-        standing: FounderStanding,
+    pub fn for_initial_member(
+        founders: Arc<InitialMembers>,
+        standing: BootstrapState,
         clock: Arc<MajorityClock>,
         tasks: TaskTracker,
     ) -> Self {
@@ -75,8 +75,8 @@ impl TcpTransport {
     }
 
     fn with_standing(
-        founders: Option<Arc<Founders>>,
-        standing: FounderStanding,
+        founders: Option<Arc<InitialMembers>>,
+        standing: BootstrapState,
         clock: Arc<MajorityClock>,
         tasks: TaskTracker,
     ) -> Self {
@@ -99,7 +99,7 @@ impl TcpTransport {
     }
 
     /// Sets the bootstrap state that this node reports to peers.
-    pub fn stand_as(&self, standing: FounderStanding) {
+    pub fn stand_as(&self, standing: BootstrapState) {
         *self.handshake.standing.write() = standing;
     }
 
@@ -117,11 +117,7 @@ impl TcpTransport {
     }
 
     /// Requests the bootstrap state of node `number`.
-    pub(crate) async fn inquire(
-        &self,
-        number: u64,
-        address: &str,
-    ) -> Result<FounderStanding, HandshakeError> {
+    pub(crate) async fn inquire(&self, number: u64, address: &str) -> Result<BootstrapState, HandshakeError> {
         self.ask(address, async |socket| self.handshake.inquire(socket, number).await).await
     }
 

@@ -45,7 +45,7 @@ pub enum ControlError {
     #[error(
         "a redrive or purge is already running for subscription {subscription}, or the account has too many running"
     )]
-    RedriveRefused { subscription: SubscriptionId },
+    RedriveRejected { subscription: SubscriptionId },
     /// The request needs a partition on another node.
     #[error("{0}: retry")]
     NotHere(#[from] RouteError),

@@ -6,7 +6,7 @@ use fanfare_activity::audit_request;
 use fanfare_catalog::{Actor, AuditRecord, ChangeError, RequestId, Tenant};
 use fanfare_delivery::{NewRedrive, RedriveError};
 use fanfare_model::{EventIdHash, RedriveId, Timestamp};
-use fanfare_partition::{CommandError, Redrive, RedriveKind, Refusal, Withdrawals};
+use fanfare_partition::{CommandError, Redrive, RedriveKind, Rejection, Withdrawals};
 use serde_json::{Value, json};
 
 use crate::{
@@ -62,7 +62,7 @@ impl Control {
         let rejection = if is_reused {
             ChangeError::RequestReused { id: request.request_id }.into()
         } else {
-            ControlError::RedriveRefused { subscription }
+            ControlError::RedriveRejected { subscription }
         };
         started.map_err(|error| of_redrive(error, rejection))
     }
@@ -149,7 +149,7 @@ impl Control {
 fn of_redrive(error: RedriveError, rejection: ControlError) -> ControlError {
     match error {
         RedriveError::Route(elsewhere) => elsewhere.into(),
-        RedriveError::Command(CommandError::Refused(Refusal::Redrive)) => rejection,
+        RedriveError::Command(CommandError::Refused(Rejection::Redrive)) => rejection,
         RedriveError::Command(CommandError::Unknown) => ChangeError::Unknown.into(),
         RedriveError::Command(_) => ChangeError::Unavailable.into(),
     }

@@ -385,7 +385,7 @@ fn json(mut event: CloudEvent, data: &str) -> CloudEvent {
 }
 
 /// Returns the code, the reason, and whether the status has a retry delay.
-fn told(status: &Status) -> (Code, String, bool) {
+fn summary(status: &Status) -> (Code, String, bool) {
     let info = status.get_details_error_info().expect("every error has an ErrorInfo");
     assert_eq!(info.domain, "fanfare.dev");
     (status.code(), info.reason, status.get_details_retry_info().is_some())

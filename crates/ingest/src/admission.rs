@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::refusal::Refusal;
+use crate::rejection::Rejection;
 
 /// A byte budget that rejects requests immediately when exhausted. Queueing here would only delay their rejection.
 #[derive(Clone, Debug)]
@@ -21,9 +21,9 @@ impl Admission {
 
     /// Reserves `size_bytes` until the permit is dropped. A request larger than the limit is admitted only if nothing
     /// else is in flight.
-    pub(crate) fn admit(&self, size_bytes: usize) -> Result<OwnedSemaphorePermit, Refusal> {
+    pub(crate) fn admit(&self, size_bytes: usize) -> Result<OwnedSemaphorePermit, Rejection> {
         let permits = u32::try_from(size_bytes).unwrap_or(u32::MAX).clamp(1, self.limit_bytes);
-        self.free_bytes.clone().try_acquire_many_owned(permits).map_err(|_| Refusal::Overloaded)
+        self.free_bytes.clone().try_acquire_many_owned(permits).map_err(|_| Rejection::Overloaded)
     }
 }
 
@@ -35,9 +35,9 @@ mod tests {
     fn bytes_above_the_limit_are_rejected_until_a_permit_is_dropped() {
         let admission = Admission::new(100);
         let first = admission.admit(60).unwrap();
-        assert!(matches!(admission.admit(41), Err(Refusal::Overloaded)));
+        assert!(matches!(admission.admit(41), Err(Rejection::Overloaded)));
         let second = admission.admit(40).unwrap();
-        assert!(matches!(admission.admit(1), Err(Refusal::Overloaded)));
+        assert!(matches!(admission.admit(1), Err(Rejection::Overloaded)));
         drop((first, second));
         assert!(admission.admit(1_000).is_ok(), "an idle node admits an oversized request");
     }

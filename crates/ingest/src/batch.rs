@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::{
     order::StreamOrder,
     outcome::{BatchOutcome, PartitionOutcome, Slot},
-    refusal::Refusal,
+    rejection::Rejection,
     validation::Checked,
 };
 
@@ -52,8 +52,8 @@ impl PublishBatch {
         self.slots.push(Slot::Routed { batch, position });
     }
 
-    pub(crate) fn refuse(&mut self, refusal: Refusal) {
-        self.slots.push(Slot::Refused(Box::new(refusal)));
+    pub(crate) fn refuse(&mut self, rejection: Rejection) {
+        self.slots.push(Slot::Refused(Box::new(rejection)));
     }
 
     /// Queues each record batch on its partition, preserving the producer's order.

@@ -20,7 +20,7 @@ use crate::{
     metrics::PublishMetrics,
     order::StreamOrder,
     outcome::{BatchOutcome, PublishOutcome},
-    refusal::Refusal,
+    rejection::Rejection,
     validation::{Checked, SchemaRef, Validation},
 };
 
@@ -91,17 +91,17 @@ impl Ingest {
         events: impl ExactSizeIterator<Item = &'event [u8]> + Clone,
     ) -> Vec<PublishOutcome> {
         let expected = BatchSize { events: events.len(), bytes: events.clone().map(<[u8]>::len).sum() };
-        let reject_all = |refusal: &Refusal| {
-            self.shared.metrics.refuse(refusal, expected.events);
-            vec![Err(refusal.clone()); expected.events]
+        let reject_all = |rejection: &Rejection| {
+            self.shared.metrics.refuse(rejection, expected.events);
+            vec![Err(rejection.clone()); expected.events]
         };
         let _permit = match self.admit(expected.bytes) {
             Ok(permit) => permit,
-            Err(refusal) => return reject_all(&refusal),
+            Err(rejection) => return reject_all(&rejection),
         };
         let mut batch = match self.account(tenant) {
             Ok(view) => PublishBatch::new(view, expected),
-            Err(refusal) => return reject_all(&refusal),
+            Err(rejection) => return reject_all(&rejection),
         };
         let mut order = StreamOrder::default();
         self.add(&mut batch, events, &mut order).await;
@@ -136,8 +136,8 @@ impl Ingest {
     /// Reserves memory for `size_bytes` of in-flight events until the permit is dropped.
     ///
     /// # Errors
-    /// Returns [`Refusal::Overloaded`] if the node has reached its in-flight limit.
-    pub fn admit(&self, size_bytes: usize) -> Result<OwnedSemaphorePermit, Refusal> {
+    /// Returns [`Rejection::Overloaded`] if the node has reached its in-flight limit.
+    pub fn admit(&self, size_bytes: usize) -> Result<OwnedSemaphorePermit, Rejection> {
         self.shared.admission.admit(size_bytes)
     }
 
@@ -159,7 +159,7 @@ impl Ingest {
     }
 
     /// Validates each event and adds it to the batch as either routed or rejected. Events for a partition that `order`
-    /// has blocked are rejected with [`Refusal::Behind`].
+    /// has blocked are rejected with [`Rejection::Behind`].
     pub(crate) async fn add<'event>(
         &self,
         batch: &mut PublishBatch,
@@ -172,28 +172,28 @@ impl Ingest {
         let mut validated_bytes = 0;
         for event in events {
             let mut checked = validation.check(event);
-            if checked.as_ref().is_err_and(Refusal::depends_on_catalog) && newer.get().is_none() {
+            if checked.as_ref().is_err_and(Rejection::depends_on_catalog) && newer.get().is_none() {
                 match self.newer(&view).await {
                     Ok(found) => {
                         validation =
                             Validation::new(newer.get_or_init(|| found), self.limits().event_bytes_max);
                         checked = validation.check(event);
                     }
-                    Err(refusal) => checked = Err(refusal),
+                    Err(rejection) => checked = Err(rejection),
                 }
             }
             let checked = match checked {
                 Ok(checked) => checked,
-                Err(refusal) => {
-                    batch.refuse(refusal);
+                Err(rejection) => {
+                    batch.refuse(rejection);
                     continue;
                 }
             };
             let partition = view.account.shard.route(checked.key);
             if let Some(schema) = checked.schema {
-                if let Err(refusal) = self.validate_data(&checked, schema, &mut last_schema).await {
-                    order.hold(refusal.is_retryable().then_some(partition));
-                    batch.refuse(refusal);
+                if let Err(rejection) = self.validate_data(&checked, schema, &mut last_schema).await {
+                    order.hold(rejection.is_retryable().then_some(partition));
+                    batch.refuse(rejection);
                     continue;
                 }
                 validated_bytes += event.len();
@@ -203,7 +203,7 @@ impl Ingest {
                 }
             }
             match order.is_held(partition) {
-                true => batch.refuse(Refusal::Behind),
+                true => batch.refuse(Rejection::Behind),
                 false => batch.add(partition, event, &checked),
             }
         }
@@ -211,15 +211,15 @@ impl Ingest {
 
     /// Returns a view of the account that includes every acknowledged change. The local view can lag behind a change
     /// made through another node.
-    async fn newer(&self, known: &Arc<AccountView>) -> Result<Arc<AccountView>, Refusal> {
+    async fn newer(&self, known: &Arc<AccountView>) -> Result<Arc<AccountView>, Rejection> {
         let catalog = &self.shared.parts.catalog;
-        catalog.ensure_linearizable().await.map_err(|_| Refusal::CatalogBehind)?;
+        catalog.ensure_linearizable().await.map_err(|_| Rejection::CatalogBehind)?;
         Ok(catalog.view().account(known.account.id).unwrap_or(known).clone())
     }
 
     /// Returns the tenant's account from the latest local catalog view.
-    pub(crate) fn account(&self, tenant: Tenant) -> Result<Arc<AccountView>, Refusal> {
-        self.shared.parts.catalog.view().account(tenant.account()).cloned().ok_or(Refusal::Draining)
+    pub(crate) fn account(&self, tenant: Tenant) -> Result<Arc<AccountView>, Rejection> {
+        self.shared.parts.catalog.view().account(tenant.account()).cloned().ok_or(Rejection::Draining)
     }
 
     pub(crate) fn directory(&self) -> &Directory {
@@ -232,13 +232,13 @@ impl Ingest {
         checked: &Checked<'_, 'view>,
         schema: SchemaRef<'view>,
         last: &mut Option<(&'view Arc<str>, Arc<CompiledSchema>)>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         let document = schema.document();
         let compiled = match last {
             Some((last, compiled)) if Arc::ptr_eq(last, document) => compiled,
             _ => &mut last.insert((document, self.compiled(schema).await?)).1,
         };
-        compiled.validate(checked.data).map_err(|problem| Refusal::Data {
+        compiled.validate(checked.data).map_err(|problem| Rejection::Data {
             schema_id: schema.schema.id.clone(),
             version: schema.version,
             problem,
@@ -246,7 +246,7 @@ impl Ingest {
     }
 
     /// Returns a compiled schema from the cache, or compiles it on a blocking thread.
-    async fn compiled(&self, schema: SchemaRef<'_>) -> Result<Arc<CompiledSchema>, Refusal> {
+    async fn compiled(&self, schema: SchemaRef<'_>) -> Result<Arc<CompiledSchema>, Rejection> {
         let document = schema.document();
         if let Some(compiled) = self.shared.schemas.cached(document) {
             return Ok(compiled);
@@ -254,7 +254,7 @@ impl Ingest {
         let (shared, document) = (self.shared.clone(), document.clone());
         let compiled =
             self.shared.parts.environment.run_blocking(move || shared.schemas.compiled(&document)).await;
-        compiled.map_err(|problem| Refusal::Schema {
+        compiled.map_err(|problem| Rejection::Schema {
             schema_id: schema.schema.id.clone(),
             version: schema.version,
             problem,

@@ -15,7 +15,7 @@ mod batch;
 mod metrics;
 mod order;
 mod outcome;
-mod refusal;
+mod rejection;
 mod validation;
 
 mod read;
@@ -29,8 +29,8 @@ pub use self::{
     ingest::{Ingest, IngestLimits, IngestParts},
     metrics::PublishMetrics,
     outcome::{BatchOutcome, Committed, PublishOutcome},
-    read::{EventPage, EventPages, EventReader, ReadLimits, ReadQuery, ReadRefusal},
-    refusal::Refusal,
+    read::{EventPage, EventPages, EventReader, ReadLimits, ReadQuery, ReadRejection},
+    rejection::Rejection,
     session::PublishSession,
     validation::{ID_BYTES_MAX, SOURCE_BYTES_MAX},
 };

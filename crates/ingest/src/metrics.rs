@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::{
     outcome::{BatchOutcome, PartitionOutcome},
-    refusal::Refusal,
+    rejection::Rejection,
 };
 
 /// The publish metrics for one node since startup.
@@ -50,13 +50,13 @@ impl PublishMetrics {
         self.refused.lock().clone()
     }
 
-    pub(crate) fn refuse(&self, refusal: &Refusal, events: usize) {
-        *self.refused.lock().entry(refusal.name()).or_default() += events as u64;
+    pub(crate) fn refuse(&self, rejection: &Rejection, events: usize) {
+        *self.refused.lock().entry(rejection.name()).or_default() += events as u64;
     }
 
     pub(crate) fn record(&self, outcome: &BatchOutcome) {
-        for refusal in outcome.rejected_before_append() {
-            self.refuse(refusal, 1);
+        for rejection in outcome.rejected_before_append() {
+            self.refuse(rejection, 1);
         }
         for PartitionOutcome { events, size_bytes, waited, appended, .. } in outcome.partitions() {
             self.commits.record(*waited);
@@ -70,7 +70,7 @@ impl PublishMetrics {
                         self.duplicates.fetch_add(duplicates as u64, Ordering::Relaxed);
                     }
                     if conflicts > 0 {
-                        *self.refused.lock().entry(Refusal::CONFLICT).or_default() += conflicts as u64;
+                        *self.refused.lock().entry(Rejection::CONFLICT).or_default() += conflicts as u64;
                     }
                 }
                 Err(error) => self.refuse(&error.clone().into(), *events),

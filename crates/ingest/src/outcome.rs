@@ -5,7 +5,7 @@ use std::time::Duration;
 use fanfare_model::Offset;
 use fanfare_partition::{AppendError, Appended};
 
-use crate::refusal::Refusal;
+use crate::rejection::Rejection;
 
 /// The position of a committed event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,14 +17,14 @@ pub struct Committed {
 }
 
 /// The position of a committed event, or the reason for its rejection.
-pub type PublishOutcome = Result<Committed, Refusal>;
+pub type PublishOutcome = Result<Committed, Rejection>;
 
 /// The destination of one event in a batch.
 pub(crate) enum Slot {
     /// The event is at index `position` in record batch number `batch`.
     Routed { batch: usize, position: u32 },
     /// Boxed because rejections are rare and several times larger than a route.
-    Refused(Box<Refusal>),
+    Refused(Box<Rejection>),
 }
 
 /// The outcomes of all events in a batch.
@@ -50,9 +50,9 @@ impl BatchOutcome {
     }
 
     /// Returns the rejections that happened before the events reached a partition.
-    pub(crate) fn rejected_before_append(&self) -> impl Iterator<Item = &Refusal> {
+    pub(crate) fn rejected_before_append(&self) -> impl Iterator<Item = &Rejection> {
         self.slots.iter().filter_map(|slot| match slot {
-            Slot::Refused(refusal) => Some(&**refusal),
+            Slot::Refused(rejection) => Some(&**rejection),
             Slot::Routed { .. } => None,
         })
     }
@@ -81,20 +81,20 @@ impl BatchOutcome {
     /// Panics if `index` is out of bounds.
     pub fn event(&self, index: usize) -> PublishOutcome {
         match &self.slots[index] {
-            Slot::Refused(refusal) => Err(refusal.as_ref().clone()),
+            Slot::Refused(rejection) => Err(rejection.as_ref().clone()),
             Slot::Routed { batch, position } => self.partitions[*batch].event(*position),
         }
     }
 
     /// Like [`Self::event`], but for a producer that resends in order. If a record batch failed with a retryable error,
-    /// its first event gets that error and the others get [`Refusal::Behind`].
+    /// its first event gets that error and the others get [`Rejection::Behind`].
     ///
     /// # Panics
     /// Panics if `index` is out of bounds.
     pub fn event_in_order(&self, index: usize) -> PublishOutcome {
         match (&self.slots[index], self.event(index)) {
-            (Slot::Routed { position: 1.., .. }, Err(Refusal::Append(error))) if error.is_retryable() => {
-                Err(Refusal::Behind)
+            (Slot::Routed { position: 1.., .. }, Err(Rejection::Append(error))) if error.is_retryable() => {
+                Err(Rejection::Behind)
             }
             (_, outcome) => outcome,
         }
@@ -119,7 +119,7 @@ fn committed(partition: u16, appended: &Appended, position: u32) -> PublishOutco
         return Ok(Committed { partition, offset, duplicate: true });
     }
     if let Some(offset) = offset_in(&appended.conflicts) {
-        return Err(Refusal::Conflict { partition, offset });
+        return Err(Rejection::Conflict { partition, offset });
     }
     let before = |list: &[(u32, Offset)]| list.iter().filter(|(index, _)| *index < position).count() as u64;
     let without_offset = before(&appended.duplicates) + before(&appended.conflicts);
@@ -144,7 +144,7 @@ mod tests {
         };
         let outcome = |position| match committed(2, &appended, position) {
             Ok(Committed { partition: 2, offset, duplicate }) => (offset.0, duplicate, false),
-            Err(Refusal::Conflict { partition: 2, offset }) => (offset.0, false, true),
+            Err(Rejection::Conflict { partition: 2, offset }) => (offset.0, false, true),
             other => panic!("{other:?}"),
         };
         let outcomes: Vec<_> = (0..6).map(outcome).collect();

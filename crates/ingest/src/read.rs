@@ -21,7 +21,7 @@ use self::{
 };
 pub use self::{
     limiter::ReadLimits,
-    query::{ReadQuery, ReadRefusal},
+    query::{ReadQuery, ReadRejection},
 };
 use crate::ingest::IngestParts;
 
@@ -46,7 +46,7 @@ pub struct EventPage {
 
 /// The pages of an open read. The read counts against its account's limit until this value is dropped.
 pub struct EventPages {
-    pages: mpsc::Receiver<Result<EventPage, ReadRefusal>>,
+    pages: mpsc::Receiver<Result<EventPage, ReadRejection>>,
     _permit: ReadPermit,
 }
 
@@ -61,7 +61,7 @@ impl EventReader {
     ///
     /// # Errors
     /// Fails if the query is invalid for the account, too many reads are open, or a partition cannot be read.
-    pub async fn open(&self, tenant: Tenant, query: ReadQuery) -> Result<EventPages, ReadRefusal> {
+    pub async fn open(&self, tenant: Tenant, query: ReadQuery) -> Result<EventPages, ReadRejection> {
         let permit = self.limiter.acquire(tenant.account())?;
         let mut cursors = Vec::new();
         for partition in self.partitions_of(tenant, query.partition).await? {
@@ -70,7 +70,7 @@ impl EventReader {
         if let StartAt::Offsets(offsets) = &query.start {
             let own: Vec<_> = cursors.iter().map(|cursor| cursor.partition.id().index).collect();
             if let Some(unknown) = offsets.keys().find(|index| !own.contains(index)) {
-                return Err(ReadRefusal::PartitionUnknown { named: (*unknown).into(), own });
+                return Err(ReadRejection::PartitionUnknown { named: (*unknown).into(), own });
             }
         }
         let (sender, pages) = mpsc::channel(PAGES_MAX);
@@ -87,7 +87,7 @@ impl EventReader {
         tenant: Tenant,
         source: &str,
         id: &str,
-    ) -> Result<Option<(u16, StoredEvent)>, ReadRefusal> {
+    ) -> Result<Option<(u16, StoredEvent)>, ReadRejection> {
         let mut newest: Option<(u16, StoredEvent)> = None;
         for partition in self.partitions_of(tenant, None).await? {
             let event = partition.find(tenant.account(), EventIdHash::of(source, id)).await?;
@@ -105,7 +105,11 @@ impl EventReader {
     }
 
     /// Returns the account's partitions, or only `named`, once they have applied every acknowledged write.
-    async fn partitions_of(&self, tenant: Tenant, named: Option<u32>) -> Result<Vec<Partition>, ReadRefusal> {
+    async fn partitions_of(
+        &self,
+        tenant: Tenant,
+        named: Option<u32>,
+    ) -> Result<Vec<Partition>, ReadRejection> {
         let view = self.parts.catalog.view();
         let own = view.account(tenant.account()).map(|view| view.account.shard.partitions.clone());
         let own = own.unwrap_or_default();
@@ -113,16 +117,16 @@ impl EventReader {
             None => own,
             Some(named) => match own.iter().find(|index| u32::from(**index) == named) {
                 Some(index) => vec![*index],
-                None => return Err(ReadRefusal::PartitionUnknown { named, own }),
+                None => return Err(ReadRejection::PartitionUnknown { named, own }),
             },
         };
         let recovered = indexes.into_iter().map(|index| {
             let partition = PartitionId::events(index);
             let recovered = self.parts.directory.recovered(partition);
             recovered.map_err(move |error| match error {
-                RouteError::Recovering { .. } => ReadRefusal::Recovering { partition },
+                RouteError::Recovering { .. } => ReadRejection::Recovering { partition },
                 RouteError::NotFound { .. } | RouteError::NotLocal { .. } => {
-                    ReadRefusal::NotHere { partition }
+                    ReadRejection::NotHere { partition }
                 }
             })
         });
@@ -130,13 +134,13 @@ impl EventReader {
             .stop
             .run_until_cancelled(try_join_all(recovered))
             .await
-            .unwrap_or(Err(ReadRefusal::Draining))
+            .unwrap_or(Err(ReadRejection::Draining))
     }
 }
 
 impl EventPages {
     /// Returns the next page, or `None` at the end of the read. An error is always the last item.
-    pub async fn next(&mut self) -> Option<Result<EventPage, ReadRefusal>> {
+    pub async fn next(&mut self) -> Option<Result<EventPage, ReadRejection>> {
         self.pages.recv().await
     }
 }

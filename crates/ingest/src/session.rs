@@ -6,13 +6,13 @@ use crate::{
     batch::{BatchSize, InflightBatch, PublishBatch},
     ingest::Ingest,
     order::StreamOrder,
-    refusal::Refusal,
+    rejection::Rejection,
 };
 
 /// A session that publishes a sequence of batches and preserves the event order within each partition.
 ///
-/// After a [retryable](Refusal::is_retryable) rejection, all later events for the same partition are rejected with
-/// [`Refusal::Behind`], in this batch and in later ones, until [`Self::resume`] is called.
+/// After a [retryable](Rejection::is_retryable) rejection, all later events for the same partition are rejected with
+/// [`Rejection::Behind`], in this batch and in later ones, until [`Self::resume`] is called.
 pub struct PublishSession {
     ingest: Ingest,
     tenant: Tenant,
@@ -33,8 +33,8 @@ impl PublishSession {
     /// Creates an empty batch.
     ///
     /// # Errors
-    /// Returns [`Refusal::Draining`] if the account no longer exists.
-    pub fn start_batch(&self, expected: BatchSize) -> Result<PublishBatch, Refusal> {
+    /// Returns [`Rejection::Draining`] if the account no longer exists.
+    pub fn start_batch(&self, expected: BatchSize) -> Result<PublishBatch, Rejection> {
         Ok(PublishBatch::new(self.ingest.account(self.tenant)?, expected))
     }
 
@@ -48,14 +48,14 @@ impl PublishSession {
         self.ingest.add(batch, events, &mut self.order).await;
     }
 
-    /// Rejects `count` events without parsing them. The first gets `refusal`, which must be retryable, and the rest get
-    /// [`Refusal::Behind`]. Blocks all of the account's partitions, because the events' partitions are unknown.
-    pub fn refuse(&mut self, batch: &mut PublishBatch, count: usize, refusal: Refusal) {
-        debug_assert!(refusal.is_retryable(), "only retryable errors may block partitions");
+    /// Rejects `count` events without parsing them. The first gets `rejection`, which must be retryable, and the rest get
+    /// [`Rejection::Behind`]. Blocks all of the account's partitions, because the events' partitions are unknown.
+    pub fn refuse(&mut self, batch: &mut PublishBatch, count: usize, rejection: Rejection) {
+        debug_assert!(rejection.is_retryable(), "only retryable errors may block partitions");
         self.order.hold(batch.view().account.shard.partitions.iter().copied());
-        let behind = (1..count).map(|_| Refusal::Behind);
-        let refusals = (count > 0).then_some(refusal).into_iter().chain(behind);
-        refusals.for_each(|refusal| batch.refuse(refusal));
+        let behind = (1..count).map(|_| Rejection::Behind);
+        let refusals = (count > 0).then_some(rejection).into_iter().chain(behind);
+        refusals.for_each(|rejection| batch.refuse(rejection));
     }
 
     /// Queues the batch after the session's earlier batches. Use [`Ingest::outcome`] to wait for the commit.

@@ -8,7 +8,7 @@ use fanfare_catalog::{AccountView, EventType, EventTypeStatus, Schema};
 use fanfare_json_schema::parse_dataschema;
 use fanfare_model::{AttributeValue, Data, Event, EventError, EventIdHash, KeyHash, is_json_content};
 
-use crate::refusal::Refusal;
+use crate::rejection::Rejection;
 
 const SPEC_VERSION: &str = "1.0";
 /// The maximum length of an event id.
@@ -61,16 +61,16 @@ impl<'view> Validation<'view> {
         Self { view, event_bytes_max, last_type: None }
     }
 
-    pub(crate) fn check<'event>(&mut self, bytes: &'event [u8]) -> Result<Checked<'event, 'view>, Refusal> {
+    pub(crate) fn check<'event>(&mut self, bytes: &'event [u8]) -> Result<Checked<'event, 'view>, Rejection> {
         if bytes.len() > self.event_bytes_max {
-            return Err(Refusal::TooLarge { size_bytes: bytes.len(), limit_bytes: self.event_bytes_max });
+            return Err(Rejection::TooLarge { size_bytes: bytes.len(), limit_bytes: self.event_bytes_max });
         }
         let mut attributes = Attributes::default();
         let event = Event::parse_with(bytes, |name, value| attributes.check(name, value))?;
         if event.spec_version != SPEC_VERSION {
             let problem =
                 format!("{:?} is not supported: send \"{SPEC_VERSION}\"", excerpt(event.spec_version));
-            return Err(Refusal::invalid("spec_version", problem));
+            return Err(Rejection::invalid("spec_version", problem));
         }
         check_text("id", event.id, ID_BYTES_MAX)?;
         check_text("source", event.source, SOURCE_BYTES_MAX)?;
@@ -83,17 +83,17 @@ impl<'view> Validation<'view> {
         Ok(Checked { id: event.id_hash(), key: KeyHash::of(key), data: event.data, schema })
     }
 
-    fn event_type(&mut self, name: &str) -> Result<&'view EventType, Refusal> {
+    fn event_type(&mut self, name: &str) -> Result<&'view EventType, Rejection> {
         if let Some(last) = self.last_type.filter(|last| last.name == name) {
             return Ok(last);
         }
         let Some(event_type) = self.view.event_type(name) else {
-            return Err(Refusal::TypeUnknown { event_type: excerpt(name).to_owned() });
+            return Err(Rejection::TypeUnknown { event_type: excerpt(name).to_owned() });
         };
         match event_type.status {
             EventTypeStatus::Available | EventTypeStatus::Deprecated | EventTypeStatus::Restricted => {}
             EventTypeStatus::Discontinued => {
-                return Err(Refusal::TypeDiscontinued { event_type: event_type.name.clone() });
+                return Err(Rejection::TypeDiscontinued { event_type: event_type.name.clone() });
             }
         }
         self.last_type = Some(event_type);
@@ -106,7 +106,7 @@ impl<'view> Validation<'view> {
         &self,
         event_type: &EventType,
         dataschema: Option<&str>,
-    ) -> Result<Option<SchemaRef<'view>>, Refusal> {
+    ) -> Result<Option<SchemaRef<'view>>, Rejection> {
         let Some(schema) = self.view.schema_of(event_type) else {
             return Ok(None);
         };
@@ -123,7 +123,7 @@ impl<'view> Validation<'view> {
                     event_type.name,
                     schema.id,
                 );
-                return Err(Refusal::Dataschema { problem });
+                return Err(Rejection::Dataschema { problem });
             }
         };
         Ok(Some(SchemaRef { schema, version }))
@@ -141,11 +141,11 @@ struct Attributes<'event> {
 }
 
 impl<'event> Attributes<'event> {
-    fn check(&mut self, name: &'event str, value: AttributeValue<'event>) -> Result<(), Refusal> {
+    fn check(&mut self, name: &'event str, value: AttributeValue<'event>) -> Result<(), Rejection> {
         if self.count == ATTRIBUTES_MAX {
             let problem =
                 format!("exceed the limit of {ATTRIBUTES_MAX}: move some of them into the event data");
-            return Err(Refusal::invalid("attributes", problem));
+            return Err(Rejection::invalid("attributes", problem));
         }
         self.count += 1;
         check_attribute_name(name)?;
@@ -161,7 +161,7 @@ impl<'event> Attributes<'event> {
     }
 }
 
-impl From<EventError> for Refusal {
+impl From<EventError> for Rejection {
     fn from(error: EventError) -> Self {
         match error {
             EventError::Malformed => Self::invalid("event", error.to_string()),
@@ -173,7 +173,7 @@ impl From<EventError> for Refusal {
 }
 
 /// Requires a JSON content type. Other data is delivered as a string or as base64, which would not match the schema.
-fn check_json_content(content_type: Option<&str>) -> Result<(), Refusal> {
+fn check_json_content(content_type: Option<&str>) -> Result<(), Rejection> {
     match content_type {
         Some(other) if !is_json_content(content_type) => {
             let problem = format!(
@@ -181,22 +181,22 @@ fn check_json_content(content_type: Option<&str>) -> Result<(), Refusal> {
                  such as application/json",
                 excerpt(other)
             );
-            Err(Refusal::invalid("datacontenttype", problem))
+            Err(Rejection::invalid("datacontenttype", problem))
         }
         _ => Ok(()),
     }
 }
 
-fn check_attribute_name(name: &str) -> Result<(), Refusal> {
+fn check_attribute_name(name: &str) -> Result<(), Rejection> {
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     if name.is_empty() || name.len() > ATTRIBUTE_NAME_BYTES_MAX || !name.bytes().all(allowed) {
         let problem = format!(
             "is not a valid CloudEvents attribute name: use 1 to {ATTRIBUTE_NAME_BYTES_MAX} characters from a-z and 0-9"
         );
-        return Err(Refusal::invalid(format!("attributes[{:?}]", excerpt(name)), problem));
+        return Err(Rejection::invalid(format!("attributes[{:?}]", excerpt(name)), problem));
     }
     if matches!(name, "id" | "source" | "specversion" | "type" | "data") {
-        return Err(Refusal::invalid(
+        return Err(Rejection::invalid(
             format!("attributes[{name:?}]"),
             "is reserved: set the corresponding event field instead",
         ));
@@ -204,15 +204,15 @@ fn check_attribute_name(name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_text(field: &str, value: &str, bytes_max: usize) -> Result<(), Refusal> {
+fn check_text(field: &str, value: &str, bytes_max: usize) -> Result<(), Rejection> {
     if value.len() > bytes_max {
-        return Err(Refusal::invalid(
+        return Err(Rejection::invalid(
             field,
             format!("has {} bytes; at most {bytes_max} are allowed", value.len()),
         ));
     }
     if has_control(value) {
-        return Err(Refusal::invalid(field, "contains a control character"));
+        return Err(Rejection::invalid(field, "contains a control character"));
     }
     Ok(())
 }
@@ -229,20 +229,20 @@ fn text_value<'event>(
     name: &str,
     value: AttributeValue<'event>,
     bytes_max: usize,
-) -> Result<Option<&'event str>, Refusal> {
-    let Some(value) = value.as_text() else { return Err(Refusal::invalid(name, "must be a string")) };
+) -> Result<Option<&'event str>, Rejection> {
+    let Some(value) = value.as_text() else { return Err(Rejection::invalid(name, "must be a string")) };
     check_text(name, value, bytes_max)?;
     Ok(Some(value).filter(|value| !value.is_empty()))
 }
 
-fn check_time(value: AttributeValue<'_>) -> Result<(), Refusal> {
+fn check_time(value: AttributeValue<'_>) -> Result<(), Rejection> {
     match value {
         AttributeValue::Timestamp { .. } => other_attribute("time", value),
-        _ => Err(Refusal::invalid("time", "must be a timestamp (ce_timestamp)")),
+        _ => Err(Rejection::invalid("time", "must be a timestamp (ce_timestamp)")),
     }
 }
 
-fn other_attribute(name: &str, value: AttributeValue<'_>) -> Result<(), Refusal> {
+fn other_attribute(name: &str, value: AttributeValue<'_>) -> Result<(), Rejection> {
     match value {
         AttributeValue::String(value) | AttributeValue::Uri(value) | AttributeValue::UriReference(value) => {
             check_text(name, value, usize::MAX)
@@ -250,7 +250,7 @@ fn other_attribute(name: &str, value: AttributeValue<'_>) -> Result<(), Refusal>
         AttributeValue::Timestamp { seconds, nanos } => {
             match TIME_SECONDS.contains(&seconds) && (0..NANOS_PER_SECOND).contains(&nanos) {
                 true => Ok(()),
-                false => Err(Refusal::invalid(name, "must be a valid timestamp in the years 1 to 9999")),
+                false => Err(Rejection::invalid(name, "must be a valid timestamp in the years 1 to 9999")),
             }
         }
         AttributeValue::Boolean(_) | AttributeValue::Integer(_) | AttributeValue::Bytes(_) => Ok(()),

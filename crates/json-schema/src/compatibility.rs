@@ -19,14 +19,14 @@ const WITNESS_CHARS_MAX: usize = 400;
 /// A new schema version violates the compatibility rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncompatibleVersions {
-    pub refusing: RefusingVersion,
+    pub refusing: RejectingVersion,
     /// A schema that describes the incompatible data, or `None` if compatibility could not be determined.
     pub data: Option<String>,
 }
 
 /// The version that rejects data that the other one allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RefusingVersion {
+pub enum RejectingVersion {
     New,
     Latest,
 }
@@ -36,7 +36,7 @@ impl IncompatibleVersions {
     #[must_use]
     pub fn undecided(rule: Compatibility) -> Self {
         let refusing =
-            if rule == Compatibility::Forward { RefusingVersion::Latest } else { RefusingVersion::New };
+            if rule == Compatibility::Forward { RejectingVersion::Latest } else { RejectingVersion::New };
         Self { refusing, data: None }
     }
 }
@@ -60,10 +60,10 @@ pub fn check_compatibility(rule: Compatibility, old: &str, new: &str) -> Result<
         RejectedData::Unknown => Err(IncompatibleVersions { refusing, data: None }),
     };
     if backward {
-        refused(new, old, RefusingVersion::New)?;
+        refused(new, old, RejectingVersion::New)?;
     }
     if forward {
-        refused(old, new, RefusingVersion::Latest)?;
+        refused(old, new, RejectingVersion::Latest)?;
     }
     Ok(())
 }
@@ -71,8 +71,8 @@ pub fn check_compatibility(rule: Compatibility, old: &str, new: &str) -> Result<
 impl fmt::Display for IncompatibleVersions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (refusing, allowing) = match self.refusing {
-            RefusingVersion::New => ("the new version", "the latest one"),
-            RefusingVersion::Latest => ("the latest version", "the new one"),
+            RejectingVersion::New => ("the new version", "the latest one"),
+            RejectingVersion::Latest => ("the latest version", "the new one"),
         };
         match &self.data {
             Some(data) => {

@@ -22,7 +22,7 @@ use jsonschema::{PatternOptions, Retrieve, Uri, ValidationError, Validator, erro
 use parking_lot::RwLock;
 use serde_json::Value;
 
-pub use self::compatibility::{IncompatibleVersions, RefusingVersion, check_compatibility};
+pub use self::compatibility::{IncompatibleVersions, RejectingVersion, check_compatibility};
 use self::{
     cost::{CostBound, Unresolved},
     tree::{Borrowed, ParseError, Tree},

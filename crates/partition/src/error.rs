@@ -87,7 +87,7 @@ pub enum CommandError {
     Unknown,
     /// The state machine rejected the command. Nothing changed.
     #[error("rejected: {0}")]
-    Refused(Refusal),
+    Refused(Rejection),
     /// The command depends on a part of the log that cannot be read. Nothing changed.
     #[error(transparent)]
     Unreadable(#[from] ReadError),
@@ -97,7 +97,7 @@ pub enum CommandError {
 
 /// The reason why the state machine rejected a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum Rejection {
     #[error("the subscription is not attached under this epoch")]
     Epoch,
     #[error("the leader's term changed before the command was appended")]

@@ -36,7 +36,7 @@ pub use self::{
         rate::{AppendLimit, AppendLimits},
     },
     budgets::{Budgets, MemoryLimits},
-    error::{AppendError, CommandError, OpenError, ReadError, Refusal},
+    error::{AppendError, CommandError, OpenError, ReadError, Rejection},
     format::{
         batch::{RecordBatch, RecordBatchBuilder, RecordHeader, StoredBatch, StoredEvent},
         index_keys::{LabelIndex, RecordLabels},

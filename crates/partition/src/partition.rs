@@ -18,7 +18,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::{
     Advance, AppendError, AppendOrder, Attach, Attachment, BackwardChunk, BackwardRead, CommandError,
     Counters, CursorRecord, DeliveryState, LabelIndex, PendingAppend, Positions, Quota, ReadChunk, ReadError,
-    Reason, RecordBatch, Refusal, SinkLeases, StoredEvent, SubscriptionCounters,
+    Reason, RecordBatch, Rejection, SinkLeases, StoredEvent, SubscriptionCounters,
     append::{command_proposer::CommandProposer, queue::AppendQueue, quota::GrowthCredit},
     machine::Machine,
     read::reader::{AccountFilter, Reader},
@@ -274,7 +274,7 @@ impl Partition {
         let group = &open.group;
         let has_failed = matches!(group.failure(), Some(GroupFailure::Damaged { .. }));
         let is_damaged = has_failed || group.log().damage().is_some();
-        is_damaged && group.members().voters.len() > 1 && group.others_answer().await
+        is_damaged && group.members().voters.len() > 1 && group.other_voters_respond().await
     }
 
     /// Returns the timestamp that an event appended now would get, or zero if the partition is unavailable. Use this
@@ -372,13 +372,13 @@ impl Partition {
     /// Moves the start of the log to the end of the last entry that ends at or below `to`. Returns the new start.
     ///
     /// # Errors
-    /// [`Refusal::Unsettled`] if a subscription has unsettled events below the new start, or [`Refusal::Position`] if
+    /// [`Rejection::Unsettled`] if a subscription has unsettled events below the new start, or [`Rejection::Position`] if
     /// `to` is above the high watermark.
     pub async fn trim(&self, term: u64, to: Offset) -> Result<Offset, CommandError> {
         let open = self.open_backing().map_err(|_| self.stopped())?;
         let Positions { log_start, high_watermark, .. } = open.group.read(Machine::positions);
         if to > high_watermark {
-            return Err(CommandError::Refused(Refusal::Position));
+            return Err(CommandError::Refused(Rejection::Position));
         }
         if to <= log_start {
             return Ok(log_start);

@@ -48,7 +48,7 @@ use self::{
 };
 use crate::{
     Advance, AttachedFilter, Attachment, CodecError, Counters, CursorRecord, DeliveryState, Positions,
-    Reason, Redrive, Refusal, SubscriptionCounters,
+    Reason, Redrive, Rejection, SubscriptionCounters,
     append::quota::Usage,
     format::{
         entry::{self, Entry},
@@ -93,21 +93,21 @@ struct RecentEntry {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
     Appended,
-    Attached(Result<Attachment, Refusal>),
-    Detached(Result<(), Refusal>),
-    Advanced(Result<(), Refusal>),
+    Attached(Result<Attachment, Rejection>),
+    Detached(Result<(), Rejection>),
+    Advanced(Result<(), Rejection>),
     /// The new start of the log.
-    Trimmed(Result<Offset, Refusal>),
+    Trimmed(Result<Offset, Rejection>),
     /// The redrive that was started or cancelled.
-    Redrive(Result<Redrive, Refusal>),
-    RedriveAdvanced(Result<(), Refusal>),
+    Redrive(Result<Redrive, Rejection>),
+    RedriveAdvanced(Result<(), Rejection>),
     /// The command's effect is already included in the checkpoint.
     Replayed,
 }
 
 impl Reply {
     /// Returns the reason if the command was rejected.
-    pub(crate) fn refusal(&self) -> Option<Refusal> {
+    pub(crate) fn refusal(&self) -> Option<Rejection> {
         match self {
             Self::Appended | Self::Replayed => None,
             Self::Attached(result) => result.as_ref().err().copied(),
@@ -265,12 +265,14 @@ impl PartitionState {
             // Commands from an earlier term are never proposed again, but one may arrive late. Reject it, because it
             // was computed from a previous leader's state.
             Command::Advance { term, .. } if term != header.position.term => {
-                Reply::Advanced(Err(Refusal::Term))
+                Reply::Advanced(Err(Rejection::Term))
             }
             Command::Redrive(command) => {
                 self.redrives.execute(command, header, self.log_start..self.derived.next_offset)
             }
-            Command::Trim { term, .. } if term != header.position.term => Reply::Trimmed(Err(Refusal::Term)),
+            Command::Trim { term, .. } if term != header.position.term => {
+                Reply::Trimmed(Err(Rejection::Term))
+            }
             Command::Advance { advance, .. } => Reply::Advanced(self.advance(advance)),
             Command::Trim { to, position, .. } => Reply::Trimmed(self.trim(to, position, header.position)),
         }
@@ -285,13 +287,13 @@ impl PartitionState {
         }
     }
 
-    fn attach(&mut self, new: Attachment) -> Result<Attachment, Refusal> {
+    fn attach(&mut self, new: Attachment) -> Result<Attachment, Rejection> {
         let filter = &new.filters[0];
         let counters = match self.ledgers.get_mut(&new.subscription) {
             Some(old) if old.attachment.account != new.account || old.attachment.epoch > new.epoch => {
-                return Err(Refusal::Epoch);
+                return Err(Rejection::Epoch);
             }
-            _ if filter.filter.len() > FILTER_BYTES_MAX => return Err(Refusal::Filter),
+            _ if filter.filter.len() > FILTER_BYTES_MAX => return Err(Rejection::Filter),
             Some(old) if old.attachment.epoch == new.epoch => {
                 if old.attachment.filter_revision() < filter.revision {
                     old.change_filter(AttachedFilter { from: self.derived.next_offset, ..filter.clone() })?;
@@ -317,9 +319,9 @@ impl PartitionState {
         epoch: u64,
         reason: Reason,
         time: Timestamp,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         match self.ledgers.get(&subscription) {
-            Some(ledger) if ledger.attachment.epoch > epoch => return Err(Refusal::Epoch),
+            Some(ledger) if ledger.attachment.epoch > epoch => return Err(Rejection::Epoch),
             _ => {}
         }
         let Some(mut ledger) = self.ledgers.remove(&subscription) else { return Ok(()) };
@@ -329,17 +331,17 @@ impl PartitionState {
         Ok(())
     }
 
-    fn advance(&mut self, advance: Advance) -> Result<(), Refusal> {
+    fn advance(&mut self, advance: Advance) -> Result<(), Rejection> {
         if advance.frontier < self.frontier || advance.frontier > self.derived.next_offset {
-            return Err(Refusal::Position);
+            return Err(Rejection::Position);
         }
         let mut advanced = BTreeSet::new();
         let mut checked = Vec::with_capacity(advance.cursors.len());
         for cursor in &advance.cursors {
-            let ledger = self.ledgers.get(&cursor.subscription).ok_or(Refusal::Epoch)?;
+            let ledger = self.ledgers.get(&cursor.subscription).ok_or(Rejection::Epoch)?;
             checked.push(ledger.check_advance(cursor, self.frontier, advance.frontier)?);
             if !advanced.insert(cursor.subscription) {
-                return Err(Refusal::Accounting);
+                return Err(Rejection::Accounting);
             }
         }
         // The advance is atomic: nothing changes until every cursor has been validated.
@@ -353,9 +355,9 @@ impl PartitionState {
         Ok(())
     }
 
-    fn trim(&mut self, to: Offset, position: Position, own: Position) -> Result<Offset, Refusal> {
+    fn trim(&mut self, to: Offset, position: Position, own: Position) -> Result<Offset, Rejection> {
         if to < self.log_start || to > self.derived.next_offset || position.index >= own.index {
-            return Err(Refusal::Position);
+            return Err(Rejection::Position);
         }
         if to == self.log_start {
             return Ok(to);
@@ -363,7 +365,7 @@ impl PartitionState {
         // Trimming an unsettled event would lose it for its subscription.
         let unsettled = self.ledgers.values().any(|ledger| ledger.unsettled_from(self.frontier) < to);
         if unsettled && !planted(Bug::TrimOverUnsettled) {
-            return Err(Refusal::Unsettled);
+            return Err(Rejection::Unsettled);
         }
         // Every subscription has settled everything below `to`, so the frontier can skip events that had no
         // subscribers.

@@ -230,8 +230,8 @@ impl<S: StateMachine> Group<S> {
 
     /// Returns true if every other voter is currently reachable, so that the group can continue without this replica.
     /// Takes at most one second.
-    pub async fn others_answer(&self) -> bool {
-        self.replica.calls.others_answer(&self.replica.members().voters).await
+    pub async fn other_voters_respond(&self) -> bool {
+        self.replica.calls.other_voters_respond(&self.replica.members().voters).await
     }
 
     /// Performs the next step towards the `wanted` membership, if this replica is the leader.

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use fanfare_testkit::{Answer, ReceivedRequest, Receiver, answer_with};
+use fanfare_testkit::{Answer, ReceivedRequest, Receiver, response_with};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -45,7 +45,7 @@ impl Kind {
             name,
             open,
             events,
-            taken: |_| answer_with(200, ""),
+            taken: |_| response_with(200, ""),
             throttled: (429, ""),
             credentials_expired: (401, ""),
         }
@@ -105,7 +105,7 @@ async fn the_largest_event_arrives_or_is_rejected_without_a_request() {
 async fn throttling_and_expired_credentials_blame_no_event_and_are_not_retried() {
     for kind in kinds() {
         let answered = async |(status, body): (u16, &'static str)| {
-            let receiver = Receiver::start(move |_| answer_with(status, body)).await;
+            let receiver = Receiver::start(move |_| response_with(status, body)).await;
             let outcomes = kind.send(&receiver, &[delivery(1), delivery(2)]).await;
             assert_eq!(kind.ledger(&receiver), ["evt-1", "evt-2"], "{}", kind.name);
             outcomes

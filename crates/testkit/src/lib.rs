@@ -11,5 +11,5 @@ pub use self::{
     authority::{Authority, PemCertificate},
     condition::eventually,
     fake_publisher::{FakePublisher, FakePublisherState, refusal},
-    receiver::{Answer, ReceivedRequest, Receiver, answer_with},
+    receiver::{Answer, ReceivedRequest, Receiver, response_with},
 };

@@ -89,7 +89,7 @@ impl Receiver {
     /// # Panics
     /// Panics if no loopback port is free.
     pub async fn answering(status: u16) -> Self {
-        Self::start(move |_| answer_with(status, "answer")).await
+        Self::start(move |_| response_with(status, "answer")).await
     }
 
     #[must_use]
@@ -164,7 +164,7 @@ where
 /// # Panics
 /// Panics if `status` is not a valid HTTP status code.
 #[must_use]
-pub fn answer_with(status: u16, body: impl Into<Bytes>) -> Answer {
+pub fn response_with(status: u16, body: impl Into<Bytes>) -> Answer {
     let mut response = Response::new(Full::new(body.into()).boxed());
     *response.status_mut() = StatusCode::from_u16(status).expect("invalid HTTP status code");
     response

@@ -7,7 +7,7 @@ use std::{
 };
 
 use fanfare_control::EventTypeSettings;
-use fanfare_ingest::{ReadError, ReadRefusal};
+use fanfare_ingest::{ReadError, ReadRejection};
 use fanfare_model::{Offset, PartitionId, StartAt};
 use tokio::time::{sleep, timeout};
 
@@ -35,7 +35,7 @@ impl Cluster {
         }
     }
 
-    async fn read_tail(&self, life: &MemberLife, partition: u16) -> Result<(), ReadRefusal> {
+    async fn read_tail(&self, life: &MemberLife, partition: u16) -> Result<(), ReadRejection> {
         let Ok(handle) = life.node.directory.local(PartitionId::events(partition)) else { return Ok(()) };
         let end = self.world.oracle.lock().promised_end(partition);
         let log_start = handle.positions().borrow().log_start.0;
@@ -53,10 +53,10 @@ impl Cluster {
     }
 
     /// Checks a failed read. A node may be unavailable, but it must not report that acknowledged events are missing.
-    fn check_read_error(&self, life: &MemberLife, partition: u16, refusal: &ReadRefusal) {
+    fn check_read_error(&self, life: &MemberLife, partition: u16, refusal: &ReadRejection) {
         let is_lacking = match refusal {
-            ReadRefusal::Read(ReadError::Ahead { .. }) => true,
-            ReadRefusal::Read(ReadError::DataLoss { .. }) => !self.is_damaged(life.number),
+            ReadRejection::Read(ReadError::Ahead { .. }) => true,
+            ReadRejection::Read(ReadError::DataLoss { .. }) => !self.is_damaged(life.number),
             _ => false,
         };
         if is_lacking {

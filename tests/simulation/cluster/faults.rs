@@ -152,7 +152,7 @@ impl<'a> Injector<'a> {
             world.trace.add(format_args!("fault: {}", fault.name()));
             let took_effect = fault.inject(self).await?;
             world.faults.lock().add_drawn(fault.name(), took_effect);
-            self.cluster.network.mend();
+            self.cluster.network.heal();
         }
         Ok(())
     }

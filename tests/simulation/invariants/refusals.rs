@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::ensure;
-use fanfare_ingest::Refusal;
+use fanfare_ingest::Rejection;
 use fanfare_partition::AppendError;
 
 use crate::event::EventName;
@@ -23,7 +23,7 @@ impl Refusals {
         *self.unrefused.entry(name).or_default() += 1;
     }
 
-    pub(crate) fn refuse(&mut self, name: EventName, refusal: &Refusal) {
+    pub(crate) fn refuse(&mut self, name: EventName, refusal: &Rejection) {
         if is_certain(refusal) {
             *self
                 .unrefused
@@ -52,8 +52,8 @@ impl Refusals {
     }
 }
 
-pub(crate) fn is_certain(refusal: &Refusal) -> bool {
-    !matches!(refusal, Refusal::Append(AppendError::Unknown { .. }))
+pub(crate) fn is_certain(refusal: &Rejection) -> bool {
+    !matches!(refusal, Rejection::Append(AppendError::Unknown { .. }))
 }
 
 #[cfg(test)]
@@ -66,11 +66,11 @@ mod tests {
     fn event_may_be_stored_after_unknown_outcome_but_not_after_rejection() {
         let (mut refusals, name) = (Refusals::default(), EventName { account: 0, key: 0, number: 0 });
         refusals.send(name);
-        refusals.refuse(name, &Refusal::Overloaded);
+        refusals.refuse(name, &Rejection::Overloaded);
         assert!(refusals.check_stored(name).is_err());
         refusals.send(name);
         assert!(refusals.check_duplicate(name, Duration::ZERO).is_err());
-        refusals.refuse(name, &Refusal::Append(AppendError::Unknown { partition: PartitionId::events(0) }));
+        refusals.refuse(name, &Rejection::Append(AppendError::Unknown { partition: PartitionId::events(0) }));
         refusals.check_stored(name).unwrap();
         refusals.send(name);
         refusals.check_duplicate(name, Duration::ZERO).unwrap();

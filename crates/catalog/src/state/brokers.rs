@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// IDs up to this value are reserved for the initial members of group 0.
-const FOUNDERS_MAX: u64 = 5;
+const INITIAL_MEMBERS_MAX: u64 = 5;
 
 /// The part of a draft that a cluster change may modify. Excludes accounts.
 pub(super) struct ClusterDraft<'a> {
@@ -33,13 +33,14 @@ impl ClusterDraft<'_> {
             return Ok(Object::Broker(registered.clone()));
         }
         let id = match new.founder {
-            Some(founder) if (1..=FOUNDERS_MAX).contains(&founder.0) => founder,
+            Some(founder) if (1..=INITIAL_MEMBERS_MAX).contains(&founder.0) => founder,
             Some(founder) => {
-                let problem = format!("is {founder}, but initial members are numbered 1 to {FOUNDERS_MAX}");
+                let problem =
+                    format!("is {founder}, but initial members are numbered 1 to {INITIAL_MEMBERS_MAX}");
                 return Err(ChangeError::invalid("broker.founder", problem));
             }
             // This index is in the range reserved for initial members. A later index will not be.
-            None if self.index <= FOUNDERS_MAX => return Err(ChangeError::Unavailable),
+            None if self.index <= INITIAL_MEMBERS_MAX => return Err(ChangeError::Unavailable),
             None => BrokerId(self.index),
         };
         if self.cluster.brokers.contains_key(&id) {
@@ -60,7 +61,7 @@ impl ClusterDraft<'_> {
         if let Some(other) = brokers.values().find(|broker| broker.id != old && broker.address == address) {
             return Err(ChangeError::invalid("address", format!("is already used by node {}", other.id)));
         }
-        if self.index <= FOUNDERS_MAX {
+        if self.index <= INITIAL_MEMBERS_MAX {
             return Err(ChangeError::Unavailable);
         }
         let (id, index) = (BrokerId(self.index), self.index);

@@ -1,13 +1,13 @@
 //! Chooses the next bootstrap step for an initial member. Performs no I/O.
 
 use super::BootstrapError;
-use crate::founders::FounderStanding;
+use crate::founders::BootstrapState;
 
 /// The state that another initial member reported, or the reason why the request failed.
 #[derive(Clone, Debug)]
 pub(super) struct PeerState {
     pub(super) number: u64,
-    pub(super) standing: Result<FounderStanding, String>,
+    pub(super) standing: Result<BootstrapState, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,13 +32,13 @@ pub(super) enum BootstrapStep {
 /// # Errors
 /// Fails if the members belong to different clusters.
 pub(super) fn next(
-    own: FounderStanding,
+    own: BootstrapState,
     number: Option<u64>,
     others: &[PeerState],
 ) -> Result<BootstrapStep, BootstrapError> {
     let own_cluster = match own {
-        FounderStanding::Empty => None,
-        FounderStanding::Member(own) | FounderStanding::Founded(own) => Some(own.cluster),
+        BootstrapState::Empty => None,
+        BootstrapState::Member(own) | BootstrapState::Founded(own) => Some(own.cluster),
     };
     let (mut known, mut unreached, mut empty) = (own_cluster, None, None);
     for PeerState { number, standing } in others {
@@ -47,14 +47,14 @@ pub(super) fn next(
                 unreached.get_or_insert(why);
                 continue;
             }
-            Ok(FounderStanding::Empty) => {
+            Ok(BootstrapState::Empty) => {
                 empty.get_or_insert(*number);
                 continue;
             }
-            Ok(FounderStanding::Founded(_)) if own_cluster.is_none() => {
+            Ok(BootstrapState::Founded(_)) if own_cluster.is_none() => {
                 return Ok(BootstrapStep::AwaitReplacement);
             }
-            Ok(FounderStanding::Member(theirs) | FounderStanding::Founded(theirs)) => theirs.cluster,
+            Ok(BootstrapState::Member(theirs) | BootstrapState::Founded(theirs)) => theirs.cluster,
         };
         if *known.get_or_insert(theirs) != theirs {
             return Err(BootstrapError(format!(
@@ -63,20 +63,20 @@ pub(super) fn next(
             )));
         }
     }
-    let is_founded = |response: &PeerState| matches!(response.standing, Ok(FounderStanding::Founded(_)));
+    let is_founded = |response: &PeerState| matches!(response.standing, Ok(BootstrapState::Founded(_)));
     match own {
         // A peer only finishes bootstrapping after it has seen all members join, including this one.
-        FounderStanding::Member(_) if others.iter().any(is_founded) => Ok(BootstrapStep::Finish),
-        FounderStanding::Founded(_) => Ok(BootstrapStep::Finish),
-        FounderStanding::Empty | FounderStanding::Member(_) if unreached.is_some() => {
+        BootstrapState::Member(_) if others.iter().any(is_founded) => Ok(BootstrapStep::Finish),
+        BootstrapState::Founded(_) => Ok(BootstrapStep::Finish),
+        BootstrapState::Empty | BootstrapState::Member(_) if unreached.is_some() => {
             let why = unreached.cloned().unwrap_or_default();
             Ok(BootstrapStep::Wait { why: format!("waiting for all initial members: {why}") })
         }
-        FounderStanding::Member(_) => match empty {
+        BootstrapState::Member(_) => match empty {
             Some(empty) => Ok(BootstrapStep::Wait { why: format!("waiting for node {empty} to join") }),
             None => Ok(BootstrapStep::Finish),
         },
-        FounderStanding::Empty => match known {
+        BootstrapState::Empty => match known {
             Some(cluster) => Ok(BootstrapStep::Join { cluster }),
             None if number == Some(1) => Ok(BootstrapStep::CreateCluster),
             None => Ok(BootstrapStep::Wait { why: "waiting for node 1 to create the cluster".to_owned() }),

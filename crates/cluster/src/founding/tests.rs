@@ -22,7 +22,7 @@ fn identity(cluster: u8, node: u64) -> Identity {
 /// The state of each initial member and the number of cluster ids generated so far.
 #[derive(Clone)]
 struct Model {
-    standings: [FounderStanding; 3],
+    standings: [BootstrapState; 3],
     clusters_created: u8,
 }
 
@@ -49,49 +49,49 @@ impl Model {
             (BootstrapStep::Wait { .. }, _) => {}
             (BootstrapStep::CreateCluster, _) => {
                 self.clusters_created += 1;
-                self.standings[own] = FounderStanding::Member(identity(self.clusters_created, number));
+                self.standings[own] = BootstrapState::Member(identity(self.clusters_created, number));
             }
             (BootstrapStep::Join { cluster }, _) => {
                 let joined = Identity { cluster: *cluster, ..identity(0, number) };
-                self.standings[own] = FounderStanding::Member(joined);
+                self.standings[own] = BootstrapState::Member(joined);
             }
-            (BootstrapStep::Finish, FounderStanding::Member(own_identity)) => {
-                self.standings[own] = FounderStanding::Founded(own_identity);
+            (BootstrapStep::Finish, BootstrapState::Member(own_identity)) => {
+                self.standings[own] = BootstrapState::Founded(own_identity);
             }
-            (BootstrapStep::Finish, FounderStanding::Founded(_)) => {}
-            (BootstrapStep::Finish, FounderStanding::Empty) | (BootstrapStep::AwaitReplacement, _) => {
+            (BootstrapStep::Finish, BootstrapState::Founded(_)) => {}
+            (BootstrapStep::Finish, BootstrapState::Empty) | (BootstrapStep::AwaitReplacement, _) => {
                 panic!("{step:?} of a node that is {:?}", self.standings[own]);
             }
         }
     }
 
     fn is_founded(&self) -> bool {
-        self.standings.iter().any(|standing| matches!(standing, FounderStanding::Founded(_)))
+        self.standings.iter().any(|standing| matches!(standing, BootstrapState::Founded(_)))
     }
 }
 
 #[test]
 fn initial_members_agree_on_one_cluster_in_every_interleaving() {
     for mut dice in 0..3_u64.pow(7) {
-        let mut model = Model { standings: [FounderStanding::Empty; 3], clusters_created: 0 };
+        let mut model = Model { standings: [BootstrapState::Empty; 3], clusters_created: 0 };
         for round in 0..7 {
             let own = usize::try_from(dice % 3).unwrap();
             dice /= 3;
             // Each run includes one lost data directory and one temporarily unreachable node.
             if round == 3 && !model.is_founded() {
-                model.standings[own] = FounderStanding::Empty;
+                model.standings[own] = BootstrapState::Empty;
             }
             let mut reached = [true; 3];
             reached[own] = round != 1;
             model.step((own + 1) % 3, reached);
         }
         for own in [0, 1, 2, 0, 1, 2, 0, 1, 2] {
-            if !matches!(model.standings[own], FounderStanding::Founded(_)) {
+            if !matches!(model.standings[own], BootstrapState::Founded(_)) {
                 model.step(own, [true; 3]);
             }
         }
         let clusters = model.standings.map(|standing| match standing {
-            FounderStanding::Founded(identity) => identity.cluster,
+            BootstrapState::Founded(identity) => identity.cluster,
             other => panic!("not bootstrapped: {other:?}"),
         });
         assert!(clusters.iter().all(|cluster| *cluster == clusters[0]), "{clusters:?}");
@@ -100,16 +100,16 @@ fn initial_members_agree_on_one_cluster_in_every_interleaving() {
 
 #[test]
 fn empty_node_awaits_replacement_and_foreign_node_is_rejected() {
-    let responses = |standings: [FounderStanding; 2]| {
+    let responses = |standings: [BootstrapState; 2]| {
         let response = |(number, standing)| PeerState { number, standing: Ok(standing) };
         (2..).zip(standings).map(response).collect::<Vec<_>>()
     };
-    let (two, three) = (FounderStanding::Founded(identity(1, 2)), FounderStanding::Founded(identity(1, 3)));
-    let lost = next(FounderStanding::Empty, Some(1), &responses([two, three]));
+    let (two, three) = (BootstrapState::Founded(identity(1, 2)), BootstrapState::Founded(identity(1, 3)));
+    let lost = next(BootstrapState::Empty, Some(1), &responses([two, three]));
     assert_eq!(lost, Ok(BootstrapStep::AwaitReplacement), "a node that may have voted must not reuse its id");
-    let other = FounderStanding::Member(identity(2, 3));
-    for own in [FounderStanding::Empty, FounderStanding::Member(identity(1, 1))] {
-        let mixed = next(own, Some(1), &responses([FounderStanding::Member(identity(1, 2)), other]))
+    let other = BootstrapState::Member(identity(2, 3));
+    for own in [BootstrapState::Empty, BootstrapState::Member(identity(1, 1))] {
+        let mixed = next(own, Some(1), &responses([BootstrapState::Member(identity(1, 2)), other]))
             .unwrap_err()
             .to_string();
         assert!(mixed.contains("node 3 belongs to another cluster"), "{mixed}");
@@ -127,10 +127,10 @@ async fn three_nodes_bootstrap_over_tcp_and_admit_a_replacement() {
     let stop = CancellationToken::new();
     let (tasks, environment) = (TaskTracker::new(), Environment::system());
     let founding = |own: &str, list: &[String]| {
-        let founders = Arc::new(Founders::new(own, list).unwrap());
+        let founders = Arc::new(InitialMembers::new(own, list).unwrap());
         let clock = Arc::new(MajorityClock::new(environment.clock().clone()));
         let transport =
-            TcpTransport::of_founder(founders.clone(), FounderStanding::Empty, clock, tasks.clone());
+            TcpTransport::for_initial_member(founders.clone(), BootstrapState::Empty, clock, tasks.clone());
         Founding { transport, founders, environment: environment.clone() }
     };
     let (mut nodes, mut transports) = (Vec::new(), Vec::new());
@@ -142,7 +142,7 @@ async fn three_nodes_bootstrap_over_tcp_and_admit_a_replacement() {
             let place = node.place().await.unwrap();
             let own = Identity { cluster: place.cluster, node: place.node, incarnation: [7; 16] };
             node.complete(own).await.unwrap();
-            node.transport.stand_as(FounderStanding::Founded(own));
+            node.transport.stand_as(BootstrapState::Founded(own));
             own
         });
     }
@@ -155,7 +155,7 @@ async fn three_nodes_bootstrap_over_tcp_and_admit_a_replacement() {
     // The first node has lost its data, and an operator has registered a replacement through the second node. The
     // second and third nodes are themselves replacements for lost initial members.
     for (transport, node) in transports[1..].iter().zip([15, 16]) {
-        transport.stand_as(FounderStanding::Founded(Identity { node, ..founded[0] }));
+        transport.stand_as(BootstrapState::Founded(Identity { node, ..founded[0] }));
     }
     let asks = founding(&addresses[0], &addresses);
     let broker = Broker {

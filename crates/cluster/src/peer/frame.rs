@@ -32,7 +32,7 @@ pub(super) async fn write(to: &mut (impl AsyncWrite + Unpin), message: &Message)
     let kind = match kind {
         MessageKind::Request => REQUEST,
         MessageKind::Answer => RESPONSE,
-        MessageKind::Refusal => REJECTION,
+        MessageKind::Rejection => REJECTION,
     };
     let mut head = Writer::with_capacity(4 + HEAD_BYTES);
     head.u32(length).u8(stream).u16(index).u64(from.0).u64(recipient.0).u8(kind).u64(*correlation);
@@ -72,7 +72,7 @@ fn decode(head: &[u8], body: Vec<u8>) -> Result<Message, Malformed> {
     let kind = match fields.u8()? {
         REQUEST => MessageKind::Request,
         RESPONSE => MessageKind::Answer,
-        REJECTION => MessageKind::Refusal,
+        REJECTION => MessageKind::Rejection,
         _ => return Err(Malformed("message kind")),
     };
     let correlation = fields.u64()?;
@@ -102,7 +102,7 @@ mod tests {
                 MessageKind::Answer,
                 &[b"of", b"", b"parts"],
             ),
-            message(GroupId::Partition(PartitionId::dead_letters(2)), MessageKind::Refusal, &[]),
+            message(GroupId::Partition(PartitionId::dead_letters(2)), MessageKind::Rejection, &[]),
         ];
         let mut wire = Vec::new();
         for message in &sent {

@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::{
-    founders::{FounderStanding, Founders},
+    founders::{BootstrapState, InitialMembers},
     roster::Roster,
 };
 
@@ -35,9 +35,9 @@ const REASON_BYTES_MAX: usize = 512;
 /// The state that this node needs to perform handshakes.
 #[derive(Clone)]
 pub(super) struct Handshake {
-    pub(super) standing: Arc<RwLock<FounderStanding>>,
+    pub(super) standing: Arc<RwLock<BootstrapState>>,
     /// `None` if the transport was created with a fixed identity.
-    pub(super) founders: Option<Arc<Founders>>,
+    pub(super) founders: Option<Arc<InitialMembers>>,
     pub(super) roster: Arc<RwLock<Roster>>,
     pub(super) clock: Arc<MajorityClock>,
 }
@@ -81,8 +81,8 @@ impl Handshake {
     /// Returns this node's identity, if it has one.
     pub(super) fn own(&self) -> Option<Identity> {
         match *self.standing.read() {
-            FounderStanding::Empty => None,
-            FounderStanding::Member(own) | FounderStanding::Founded(own) => Some(own),
+            BootstrapState::Empty => None,
+            BootstrapState::Member(own) | BootstrapState::Founded(own) => Some(own),
         }
     }
 
@@ -91,7 +91,7 @@ impl Handshake {
         &self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
         to: u64,
-    ) -> Result<FounderStanding, HandshakeError> {
+    ) -> Result<BootstrapState, HandshakeError> {
         let founders = self.founders.as_ref().map(|founders| founders.text()).unwrap_or_default();
         let length = u16::try_from(founders.len()).map_err(|_| HandshakeError::Foreign)?;
         let mut request = Writer::new();
@@ -103,9 +103,9 @@ impl Handshake {
         stream.read_exact(&mut response).await?;
         let mut fields = Reader::new(&response, "inquiry response");
         match (fields.u8()?, take_identity(&mut fields)?) {
-            (0, _) => Ok(FounderStanding::Empty),
-            (1, theirs) => Ok(FounderStanding::Member(theirs)),
-            (2, theirs) => Ok(FounderStanding::Founded(theirs)),
+            (0, _) => Ok(BootstrapState::Empty),
+            (1, theirs) => Ok(BootstrapState::Member(theirs)),
+            (2, theirs) => Ok(BootstrapState::Founded(theirs)),
             _ => Err(HandshakeError::Foreign),
         }
     }
@@ -120,10 +120,12 @@ impl Handshake {
         let checked = match (standing, own) {
             // A replacement node responds on behalf of the initial member that it replaced. Otherwise the last initial
             // member could never be replaced.
-            (FounderStanding::Founded(own), _) if own.node != to && Founders::is_founder(own.node) => {
+            (BootstrapState::Founded(own), _)
+                if own.node != to && InitialMembers::is_initial_member(own.node) =>
+            {
                 Err(wrong_address(own.node, to))
             }
-            (FounderStanding::Founded(_), _) | (_, None) => Ok(()),
+            (BootstrapState::Founded(_), _) | (_, None) => Ok(()),
             (_, Some((_, list))) if list != theirs => Err(HandshakeError::Refused(format!(
                 "the initial member lists differ ({list} versus {theirs}): set the same cluster.initial_peers \
                  on all nodes"
@@ -134,9 +136,9 @@ impl Handshake {
         let mut response = Writer::new();
         if !put_rejection(&mut response, &checked) {
             let (kind, identity) = match standing {
-                FounderStanding::Empty => (0, Identity { cluster: [0; 16], node: 0, incarnation: [0; 16] }),
-                FounderStanding::Member(own) => (1, own),
-                FounderStanding::Founded(own) => (2, own),
+                BootstrapState::Empty => (0, Identity { cluster: [0; 16], node: 0, incarnation: [0; 16] }),
+                BootstrapState::Member(own) => (1, own),
+                BootstrapState::Founded(own) => (2, own),
             };
             put_identity(response.u8(ACCEPTED).u8(kind), identity);
         }
@@ -153,7 +155,7 @@ impl Handshake {
         let address = read_text(stream).await?;
         let place = self.roster.read().assigned_id(&address);
         let found = match (*self.standing.read(), place) {
-            (FounderStanding::Founded(own), Some(node)) => Ok((own.cluster, node)),
+            (BootstrapState::Founded(own), Some(node)) => Ok((own.cluster, node)),
             _ => Err(HandshakeError::Refused(format!("no replacement node is registered at {address}"))),
         };
         let mut response = Writer::new();

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use fanfare_catalog::{AccountView, View, differing};
 use fanfare_model::{AccountId, SubscriptionId};
-use fanfare_partition::{Attach, Attachment, CommandError, Partition, Reason, Refusal};
+use fanfare_partition::{Attach, Attachment, CommandError, Partition, Reason, Rejection};
 use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 
@@ -91,7 +91,7 @@ impl PartitionLeader {
                 }
                 (change, Err(CommandError::Refused(refusal))) => {
                     let (partition, subscription) = (self.context.partition.id(), change.subscription());
-                    if refusal == Refusal::Filter {
+                    if refusal == Rejection::Filter {
                         tracing::warn!(%partition, %subscription, "subscription has too many filters; deferring the event type change until the backlog drains");
                     } else {
                         tracing::error!(%partition, ?change, %refusal, "subscription change was rejected; retrying in a second");

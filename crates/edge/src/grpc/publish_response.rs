@@ -51,7 +51,7 @@ pub(super) fn request_too_large(limit_bytes: usize) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use fanfare_ingest::Refusal;
+    use fanfare_ingest::Rejection;
     use tonic::Code;
     use tonic_types::RpcStatusExt;
 
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn response_with_only_errors_fits_client_limit() {
-        let rejection = || Refusal::invalid("source", "long ".repeat(1000));
+        let rejection = || Rejection::invalid("source", "long ".repeat(1000));
         let results = results((0..crate::grpc::EVENTS_MAX).map(|_| Err(rejection())));
         let bytes: usize = results.iter().map(Message::encoded_len).sum();
         assert!(bytes < CLIENT_BYTES_MAX, "{bytes} bytes");

@@ -1,7 +1,7 @@
 //! `fanfare.v1.PublisherService`, written by hand so that events are never decoded into structs.
 
 use bytes::Bytes;
-use fanfare_ingest::{Ingest, Refusal};
+use fanfare_ingest::{Ingest, Rejection};
 use fanfare_proto::v1::{PublishBatchResponse, PublishResponse, PublishStreamResponse};
 use futures_util::Stream;
 use tonic::{
@@ -40,12 +40,12 @@ impl Publisher {
         let tenant = tenant(&request)?;
         let request =
             wire::Request::parse(request.into_inner()).map_err(|error| malformed_request(&error))?;
-        let to_problem = |rejection: &Refusal| Problem::from(rejection);
+        let to_problem = |rejection: &Rejection| Problem::from(rejection);
         match request.len() {
-            0 => return Err(to_problem(&Refusal::invalid("event", "is required")).into()),
+            0 => return Err(to_problem(&Rejection::invalid("event", "is required")).into()),
             1 => {}
             _ => {
-                let rejection = Refusal::invalid(
+                let rejection = Rejection::invalid(
                     "event",
                     "appears more than once: use PublishBatch to publish several events",
                 );

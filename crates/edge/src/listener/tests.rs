@@ -44,7 +44,7 @@ const LIMITS: ListenerLimits = ListenerLimits {
     idle_timeout: Duration::from_secs(3600),
 };
 
-type SomeBody = http_body_util::combinators::BoxBody<Bytes, Infallible>;
+type TestBody = http_body_util::combinators::BoxBody<Bytes, Infallible>;
 
 /// Reads the request body and responds with its size. For a stream, it reads one frame each time the test allows it.
 #[derive(Clone)]
@@ -132,7 +132,7 @@ impl Listener {
 
     async fn connect_over(&self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Client {
         let (sender, connection) =
-            handshake::<_, _, SomeBody>(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+            handshake::<_, _, TestBody>(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
         self.tasks.spawn(connection);
         Client { sender, authority: self.address, account: None }
     }
@@ -145,7 +145,7 @@ impl Listener {
 
 #[derive(Clone)]
 struct Client {
-    sender: SendRequest<SomeBody>,
+    sender: SendRequest<TestBody>,
     authority: SocketAddr,
     /// `None` for an unauthenticated client.
     account: Option<u8>,
@@ -157,7 +157,7 @@ impl Client {
     }
 
     /// Makes a call and returns its response or error.
-    async fn call(&mut self, path: &str, body: SomeBody) -> Result<String, Status> {
+    async fn call(&mut self, path: &str, body: TestBody) -> Result<String, Status> {
         let response = timeout(DEADLINE, self.send(path, body)).await.expect("the response arrives in time");
         if let Some(status) = Status::from_header_map(response.headers()) {
             return Err(status);
@@ -166,12 +166,12 @@ impl Client {
         Ok(String::from_utf8(body.to_vec()).unwrap())
     }
 
-    async fn send(&mut self, path: &str, body: SomeBody) -> Response<Incoming> {
+    async fn send(&mut self, path: &str, body: TestBody) -> Response<Incoming> {
         self.try_send(path, body).await.unwrap()
     }
 
     /// Fails if the connection is closed.
-    async fn try_send(&mut self, path: &str, body: SomeBody) -> hyper::Result<Response<Incoming>> {
+    async fn try_send(&mut self, path: &str, body: TestBody) -> hyper::Result<Response<Incoming>> {
         let uri = format!("http://{}{path}", self.authority);
         let mut request = Request::post(uri).header("content-type", "application/grpc");
         if let Some(account) = self.account {
@@ -190,12 +190,12 @@ fn message(size: u32) -> Vec<u8> {
     message
 }
 
-fn whole(bytes: Vec<u8>) -> SomeBody {
+fn whole(bytes: Vec<u8>) -> TestBody {
     Full::from(bytes).boxed()
 }
 
 /// Returns a body whose frames the test sends.
-fn by_hand() -> (mpsc::Sender<Result<Frame<Bytes>, Infallible>>, SomeBody) {
+fn by_hand() -> (mpsc::Sender<Result<Frame<Bytes>, Infallible>>, TestBody) {
     let (sender, parts) = mpsc::channel(8);
     (sender, BodyExt::boxed(StreamBody::new(ReceiverStream::new(parts))))
 }

@@ -5,7 +5,7 @@ use std::{ops::Range, time::Duration};
 use fanfare_control::{
     ChangeError, ConfigError, ControlError, FieldViolation, ObjectKind, SchemaProblem, Unreadable,
 };
-use fanfare_ingest::{AppendError, DataProblem, ReadError, ReadRefusal, Refusal, Violation};
+use fanfare_ingest::{AppendError, DataProblem, ReadError, ReadRejection, Rejection, Violation};
 use fanfare_model::{Offset, PartitionId};
 
 use super::{Condition, Detail, FieldProblem, Problem};
@@ -13,30 +13,30 @@ use super::{Condition, Detail, FieldProblem, Problem};
 /// Clients decide when reads end, so this delay is only a guess.
 const READS_RETRY: Duration = Duration::from_secs(5);
 
-impl From<&Refusal> for Problem {
-    fn from(rejection: &Refusal) -> Self {
+impl From<&Rejection> for Problem {
+    fn from(rejection: &Rejection) -> Self {
         let problem = |condition| Self::new(condition, rejection.to_string());
         let at = |condition, field: &str| Self::request(condition, field, rejection.to_string());
         match rejection {
-            Refusal::Invalid { field, .. } => at(Condition::EventInvalid, field),
-            Refusal::TooLarge { .. } => at(Condition::EventTooLarge, "event"),
-            Refusal::TypeUnknown { .. } => {
+            Rejection::Invalid { field, .. } => at(Condition::EventInvalid, field),
+            Rejection::TooLarge { .. } => at(Condition::EventTooLarge, "event"),
+            Rejection::TypeUnknown { .. } => {
                 at(Condition::Unknown { kind: ObjectKind::EventType.name() }, "type")
             }
-            Refusal::TypeDiscontinued { .. } => at(Condition::EventTypeDiscontinued, "type"),
-            Refusal::Dataschema { .. } => at(Condition::DataschemaUnknown, "dataschema"),
-            Refusal::Data { problem: DataProblem::Violations(violations), .. } => {
+            Rejection::TypeDiscontinued { .. } => at(Condition::EventTypeDiscontinued, "type"),
+            Rejection::Dataschema { .. } => at(Condition::DataschemaUnknown, "dataschema"),
+            Rejection::Data { problem: DataProblem::Violations(violations), .. } => {
                 let field = |violation| FieldProblem::new(data_field(violation), &violation.message);
                 problem(Condition::SchemaViolation).with_fields(violations.iter().map(field).collect())
             }
-            Refusal::Data { .. } => at(Condition::SchemaViolation, "data"),
-            Refusal::Schema { .. } => at(Condition::SchemaUnusable, "type"),
-            Refusal::Conflict { .. } => at(Condition::EventConflict, "id"),
-            Refusal::Overloaded => problem(Condition::Overloaded),
-            Refusal::Behind => problem(Condition::AbortedBehind),
-            Refusal::Draining => problem(Condition::Draining),
-            Refusal::CatalogBehind => problem(Condition::NoLeader),
-            Refusal::Append(error) => match error {
+            Rejection::Data { .. } => at(Condition::SchemaViolation, "data"),
+            Rejection::Schema { .. } => at(Condition::SchemaUnusable, "type"),
+            Rejection::Conflict { .. } => at(Condition::EventConflict, "id"),
+            Rejection::Overloaded => problem(Condition::Overloaded),
+            Rejection::Behind => problem(Condition::AbortedBehind),
+            Rejection::Draining => problem(Condition::Draining),
+            Rejection::CatalogBehind => problem(Condition::NoLeader),
+            Rejection::Append(error) => match error {
                 AppendError::Overloaded { retry_after_ms, .. } => {
                     problem(Condition::Overloaded).retry_after(Duration::from_millis(*retry_after_ms))
                 }
@@ -57,19 +57,19 @@ impl From<&Refusal> for Problem {
     }
 }
 
-impl From<ReadRefusal> for Problem {
-    fn from(rejection: ReadRefusal) -> Self {
+impl From<ReadRejection> for Problem {
+    fn from(rejection: ReadRejection) -> Self {
         let message = rejection.to_string();
         match rejection {
-            ReadRefusal::PartitionUnknown { .. } => {
+            ReadRejection::PartitionUnknown { .. } => {
                 Self::request(Condition::PartitionUnknown, "partition", message)
             }
-            ReadRefusal::NotHere { .. } | ReadRefusal::Recovering { .. } => {
+            ReadRejection::NotHere { .. } | ReadRejection::Recovering { .. } => {
                 Self::new(Condition::NoLeader, message)
             }
-            ReadRefusal::TooManyReads { .. } => Self::overloaded(message, READS_RETRY),
-            ReadRefusal::Draining => Self::from(&Refusal::Draining),
-            ReadRefusal::Read(error) => of_read_error(&error),
+            ReadRejection::TooManyReads { .. } => Self::overloaded(message, READS_RETRY),
+            ReadRejection::Draining => Self::from(&Rejection::Draining),
+            ReadRejection::Read(error) => of_read_error(&error),
         }
     }
 }
@@ -142,7 +142,7 @@ impl From<ControlError> for Problem {
                     format!("redrive {id} was not found: list the redrives to see which are still retained");
                 Self::new(Condition::Unknown { kind: "redrive" }, message)
             }
-            ControlError::RedriveRefused { subscription } => {
+            ControlError::RedriveRejected { subscription } => {
                 let message = format!("{error}: wait for it to finish, or cancel it");
                 let subject = subscription.to_string();
                 Self::new(Condition::InUse { kind: "dead letters" }, message.clone())

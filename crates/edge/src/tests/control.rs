@@ -176,7 +176,7 @@ async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> R
 }
 
 /// Returns the code and the reason.
-fn told(status: &Status) -> (Code, String) {
+fn summary(status: &Status) -> (Code, String) {
     let info = status.get_details_error_info().expect("every error has an ErrorInfo");
     assert_eq!(info.domain, "fanfare.dev");
     (status.code(), info.reason)

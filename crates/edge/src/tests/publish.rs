@@ -1,5 +1,5 @@
 use bytes::Bytes;
-use fanfare_ingest::Refusal;
+use fanfare_ingest::Rejection;
 use fanfare_proto::v1::{
     Position, PublishBatchRequest, PublishRequest, PublishResponse, PublishResult, publish_result::Outcome,
 };
@@ -46,7 +46,7 @@ async fn new_event_gets_next_offset_and_duplicate_gets_original() {
     let repeat = publish(&caller, event("e1")).await.unwrap();
     assert_eq!(repeat, PublishResponse { position: at(1), duplicate: true });
     let conflict = publish(&caller, json(event("e1"), "{}")).await.unwrap_err();
-    assert_eq!(told(&conflict), (Code::AlreadyExists, "EVENT_CONFLICT".to_owned(), false));
+    assert_eq!(summary(&conflict), (Code::AlreadyExists, "EVENT_CONFLICT".to_owned(), false));
     assert_eq!(publish(&caller, event("e3")).await.unwrap().position.unwrap().offset, 3);
 }
 
@@ -98,7 +98,7 @@ async fn invalid_events_are_rejected_with_code_reason_and_field() {
     ];
     for (field, bad, (code, reason)) in table {
         let status = publish(&caller, bad.clone()).await.unwrap_err();
-        assert_eq!(told(&status), (code, reason.to_owned(), false), "{field}: {status}");
+        assert_eq!(summary(&status), (code, reason.to_owned(), false), "{field}: {status}");
         assert_eq!(fields(&status), [field], "{status}");
         let results = publish_batch(&caller, vec![bad]).await.unwrap();
         let embedded = pb::Status::decode(status.details()).unwrap();
@@ -110,7 +110,7 @@ async fn invalid_events_are_rejected_with_code_reason_and_field() {
         "no rejected event was appended"
     );
     let none = caller.publisher.clone().publish(PublishRequest { event: None }).await.unwrap_err();
-    assert_eq!((told(&none).1.as_str(), fields(&none)), ("EVENT_INVALID", vec!["event".to_owned()]));
+    assert_eq!((summary(&none).1.as_str(), fields(&none)), ("EVENT_INVALID", vec!["event".to_owned()]));
 }
 
 #[tokio::test]
@@ -178,7 +178,7 @@ async fn data_is_validated_against_the_version_that_the_event_names() {
     node.catalog.create_schema_version(caller.tenant, "Order", ORDER_SCHEMA).await.unwrap();
 
     let latest = publish(&caller, order("2", "{}")).await.unwrap_err();
-    assert_eq!(told(&latest), (Code::InvalidArgument, "SCHEMA_VIOLATION".to_owned(), false));
+    assert_eq!(summary(&latest), (Code::InvalidArgument, "SCHEMA_VIOLATION".to_owned(), false));
     assert_eq!(fields(&latest), ["data"]);
     assert!(latest.message().contains("Order version 2"), "{latest}");
     publish(&caller, naming(order("2", "{}"), "urn:fanfare:schema:Order:1")).await.unwrap();
@@ -191,16 +191,16 @@ async fn data_is_validated_against_the_version_that_the_event_names() {
 
     for data in ["", "{", "[".repeat(65).as_str()] {
         let status = publish(&caller, order("6", data)).await.unwrap_err();
-        assert_eq!(told(&status).1, "SCHEMA_VIOLATION", "{data}");
+        assert_eq!(summary(&status).1, "SCHEMA_VIOLATION", "{data}");
         assert_eq!(fields(&status), ["data"]);
     }
     let twice = publish(&caller, order("6", r#"{"id": "BAD", "id": 6}"#)).await.unwrap_err();
-    assert_eq!((told(&twice).1.as_str(), fields(&twice)), ("SCHEMA_VIOLATION", vec!["data".to_owned()]));
+    assert_eq!((summary(&twice).1.as_str(), fields(&twice)), ("SCHEMA_VIOLATION", vec!["data".to_owned()]));
     assert!(twice.message().contains("the member \"id\" twice"), "{twice}");
     let declared = with(order("6", "{\"id\": 6}"), "datacontenttype", text("application/xml"));
     let declared = publish(&caller, declared).await.unwrap_err();
     assert_eq!(
-        (told(&declared).1.as_str(), fields(&declared)),
+        (summary(&declared).1.as_str(), fields(&declared)),
         ("EVENT_INVALID", vec!["datacontenttype".to_owned()])
     );
     for uri in [
@@ -210,7 +210,11 @@ async fn data_is_validated_against_the_version_that_the_event_names() {
         "https://a/b",
     ] {
         let status = publish(&caller, naming(order("7", "{\"id\": 7}"), uri)).await.unwrap_err();
-        assert_eq!(told(&status), (Code::InvalidArgument, "DATASCHEMA_UNKNOWN".to_owned(), false), "{uri}");
+        assert_eq!(
+            summary(&status),
+            (Code::InvalidArgument, "DATASCHEMA_UNKNOWN".to_owned(), false),
+            "{uri}"
+        );
         assert_eq!(fields(&status), ["dataschema"]);
     }
 }
@@ -225,7 +229,7 @@ async fn violations_at_long_pointers_fit_into_the_status() {
     let data = format!("{{\"{}\": \"x\", \"{}\": \"x\"}}", "ä".repeat(2_000), "b".repeat(2_000));
     let event = json(CloudEvent { r#type: "numbers".to_owned(), ..event("e") }, &data);
     let status = publish(&caller, event.clone()).await.unwrap_err();
-    assert_eq!(told(&status), (Code::InvalidArgument, "SCHEMA_VIOLATION".to_owned(), false));
+    assert_eq!(summary(&status), (Code::InvalidArgument, "SCHEMA_VIOLATION".to_owned(), false));
     assert!(status.message().len() <= 1024 && status.details().len() <= 4096, "{status}");
     assert_eq!(fields(&status).len(), 2);
     assert!(fields(&status).iter().all(|field| field.starts_with("data#/") && field.len() <= 256));
@@ -237,13 +241,13 @@ async fn calls_without_valid_key_are_unauthenticated() {
     let caller = node.caller("acme").await;
     let request = || PublishRequest { event: Some(event("e")) };
     let missing = PublisherServiceClient::new(node.channel.clone()).publish(request()).await.unwrap_err();
-    assert_eq!(told(&missing), (Code::Unauthenticated, "KEY_MISSING".to_owned(), false));
+    assert_eq!(summary(&missing), (Code::Unauthenticated, "KEY_MISSING".to_owned(), false));
     let mut forged = caller.key.clone();
     let last = if forged.pop() == Some('0') { '1' } else { '0' };
     forged.push(last);
     for key in ["", "nonsense", forged.as_str()] {
         let wrong = node.publisher(key).publish(request()).await.unwrap_err();
-        assert_eq!(told(&wrong), (Code::Unauthenticated, "KEY_INVALID".to_owned(), false), "{key}");
+        assert_eq!(summary(&wrong), (Code::Unauthenticated, "KEY_INVALID".to_owned(), false), "{key}");
     }
     assert_eq!(publish(&caller, event("e")).await.unwrap().position.unwrap().offset, 0);
 }
@@ -256,7 +260,7 @@ async fn the_same_id_in_another_account_is_another_event() {
     assert!(!publish(&bell, json(event("e"), "{}")).await.unwrap().duplicate);
     node.event_type(&acme, "own", None, EventTypeStatus::Available).await;
     let status = publish(&bell, CloudEvent { r#type: "own".to_owned(), ..event("f") }).await.unwrap_err();
-    assert_eq!(told(&status).1, "EVENT_TYPE_UNKNOWN", "event types are scoped to their account");
+    assert_eq!(summary(&status).1, "EVENT_TYPE_UNKNOWN", "event types are scoped to their account");
 }
 
 #[tokio::test]
@@ -264,7 +268,7 @@ async fn leaderless_partition_returns_retryable_error() {
     let node = Node::new().await;
     let homeless = homeless(&node).await;
     let status = publish(&homeless, event("e")).await.unwrap_err();
-    assert_eq!(told(&status), (Code::Unavailable, "NO_LEADER".to_owned(), true));
+    assert_eq!(summary(&status), (Code::Unavailable, "NO_LEADER".to_owned(), true));
     let results = publish_batch(&homeless, vec![event("e"), event("f")]).await.unwrap();
     for result in &results {
         assert_eq!(reason(result), "NO_LEADER");
@@ -290,11 +294,11 @@ async fn oversized_request_errors_state_the_limit() {
     let caller = node.caller("acme").await;
     let large = (0..100).map(|nth| json(event(&nth.to_string()), &"x".repeat(9000))).collect();
     let status = publish_batch(&caller, large).await.unwrap_err();
-    assert_eq!(told(&status), (Code::InvalidArgument, "REQUEST_TOO_LARGE".to_owned(), false));
+    assert_eq!(summary(&status), (Code::InvalidArgument, "REQUEST_TOO_LARGE".to_owned(), false));
     assert!(status.message().contains("50000"), "{status}");
     let tiny = vec![CloudEvent::default(); EVENTS_MAX + 1];
     let status = publish_batch(&caller, tiny).await.unwrap_err();
-    assert_eq!(told(&status).1, "REQUEST_TOO_LARGE");
+    assert_eq!(summary(&status).1, "REQUEST_TOO_LARGE");
     assert!(status.message().contains("10000"), "{status}");
 }
 
@@ -314,7 +318,10 @@ async fn publishes_beyond_the_inflight_bytes_are_overloaded() {
     let outcomes: Vec<_> =
         outcomes.iter().map(|outcome| outcome[0].as_ref().map(|committed| committed.offset.0)).collect();
     assert!(matches!(outcomes[..2], [Ok(0), Ok(1)]), "{outcomes:?}");
-    assert!(outcomes[2..].iter().all(|outcome| matches!(outcome, Err(Refusal::Overloaded))), "{outcomes:?}");
+    assert!(
+        outcomes[2..].iter().all(|outcome| matches!(outcome, Err(Rejection::Overloaded))),
+        "{outcomes:?}"
+    );
     let again = node.ingest.publish(caller.tenant, [&one[..]].into_iter()).await;
     assert_eq!(again[0].as_ref().unwrap().offset.0, 2, "capacity is available again");
 }

@@ -160,7 +160,7 @@ async fn an_open_read_ends_with_the_node_or_its_client() {
     page(&mut open).await;
     node.stop.cancel();
     let end = timeout(DEADLINE, open.next()).await.unwrap().unwrap().unwrap_err();
-    assert_eq!(told(&end), (Code::Unavailable, "DRAINING".to_owned(), true));
+    assert_eq!(summary(&end), (Code::Unavailable, "DRAINING".to_owned(), true));
 }
 
 #[tokio::test]
@@ -201,7 +201,7 @@ async fn an_account_reads_only_its_own_events() {
             let id = other.tenant.account().to_string();
             let status =
                 caller.reader.clone().get_event(GetEventRequest { id, source: "/tests".to_owned() }).await;
-            assert_eq!(told(&status.unwrap_err()).1, "EVENT_UNKNOWN");
+            assert_eq!(summary(&status.unwrap_err()).1, "EVENT_UNKNOWN");
         }
     }
 }
@@ -220,7 +220,7 @@ async fn an_event_is_read_by_source_and_id() {
     let found = get("/elsewhere", "a").await.unwrap().event.unwrap();
     assert_eq!((found.position.unwrap().offset, found.event), (1, Some(elsewhere)));
     let unknown = get("/tests", "c").await.unwrap_err();
-    assert_eq!(told(&unknown), (Code::NotFound, "EVENT_UNKNOWN".to_owned(), false));
+    assert_eq!(summary(&unknown), (Code::NotFound, "EVENT_UNKNOWN".to_owned(), false));
     for (source, id, field) in [("", "a", "source"), ("/tests", "", "id")] {
         let status = get(source, id).await.unwrap_err();
         assert_eq!((status.code(), fields(&status)), (Code::InvalidArgument, vec![field.to_owned()]));
@@ -251,7 +251,7 @@ async fn invalid_positions_are_rejected() {
     ];
     for (request, code, reason) in table {
         let status = open(&caller, request.clone()).await.unwrap_err();
-        assert_eq!(told(&status), (code, reason.to_owned(), false), "{request:?}");
+        assert_eq!(summary(&status), (code, reason.to_owned(), false), "{request:?}");
     }
 }
 
@@ -260,10 +260,10 @@ async fn read_of_remote_partition_returns_retryable_error() {
     let node = Node::new().await;
     let homeless = super::publish::homeless(&node).await;
     let status = open(&homeless, from(Start::Earliest(()))).await.map(drop).unwrap_err();
-    assert_eq!(told(&status), (Code::Unavailable, "NO_LEADER".to_owned(), true));
+    assert_eq!(summary(&status), (Code::Unavailable, "NO_LEADER".to_owned(), true));
     let request = GetEventRequest { id: "a".to_owned(), source: "/tests".to_owned() };
     let status = homeless.reader.clone().get_event(request).await.unwrap_err();
-    assert_eq!(told(&status), (Code::Unavailable, "NO_LEADER".to_owned(), true));
+    assert_eq!(summary(&status), (Code::Unavailable, "NO_LEADER".to_owned(), true));
 }
 
 #[tokio::test]
@@ -276,7 +276,7 @@ async fn open_reads_are_limited_per_account_and_per_node() {
         own.push(open(&caller, follow.clone()).await.unwrap());
     }
     let refusal = open(&caller, follow.clone()).await.map(drop).unwrap_err();
-    assert_eq!(told(&refusal), (Code::ResourceExhausted, "OVERLOADED".to_owned(), true));
+    assert_eq!(summary(&refusal), (Code::ResourceExhausted, "OVERLOADED".to_owned(), true));
     assert!(refusal.message().contains("the limit is 3 per account"), "{refusal}");
     let _others = open(&other, follow.clone()).await.expect("one account cannot use all read slots");
     let refusal = open(&other, follow.clone()).await.map(drop).unwrap_err();

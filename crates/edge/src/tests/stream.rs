@@ -1,4 +1,4 @@
-use fanfare_ingest::{AppendError, BatchSize, PublishSession, Refusal};
+use fanfare_ingest::{AppendError, BatchSize, PublishSession, Rejection};
 use fanfare_proto::v1::{
     Position, PublishStreamClosing, PublishStreamRequest, PublishStreamResponse, PublishStreamResults,
     PublishWindow, publish_result::Outcome, publish_stream_response::Message as Answer,
@@ -158,7 +158,7 @@ async fn probe(caller: &Caller, outcome: Result<(), &str>) {
     let probed = async {
         loop {
             let reason =
-                super::publish::publish(caller, event("probe")).await.map_err(|status| told(&status).1);
+                super::publish::publish(caller, event("probe")).await.map_err(|status| summary(&status).1);
             if reason.as_ref().map(|_| ()).map_err(String::as_str) == outcome {
                 return;
             }
@@ -212,7 +212,8 @@ async fn rejection_blocks_later_batches_before_it_is_reported() {
         node.ingest.outcome(refused).await.event(0),
         node.ingest.outcome(later).await.event(0),
     ];
-    let [Ok(_), Err(Refusal::Append(AppendError::DiskFull { .. })), Err(Refusal::Behind)] = outcomes else {
+    let [Ok(_), Err(Rejection::Append(AppendError::DiskFull { .. })), Err(Rejection::Behind)] = outcomes
+    else {
         panic!("{outcomes:?}")
     };
 }
@@ -241,7 +242,7 @@ async fn oversized_request_ends_stream_after_earlier_responses() {
     stream.send((0..100).map(|nth| json(event(&nth.to_string()), &"x".repeat(9000))).collect()).await;
     assert_eq!(stream.outcomes().await, [Ok(0)], "earlier requests still get responses");
     let end = stream.next().await.unwrap_err();
-    assert_eq!(told(&end), (Code::InvalidArgument, "REQUEST_TOO_LARGE".to_owned(), false));
+    assert_eq!(summary(&end), (Code::InvalidArgument, "REQUEST_TOO_LARGE".to_owned(), false));
 }
 
 #[tokio::test]
@@ -257,7 +258,7 @@ async fn stopping_node_announces_shutdown_and_keeps_responding_briefly() {
     stream.send(vec![event("b")]).await;
     assert_eq!(stream.outcomes().await, [Ok(1)], "in-flight requests are accepted");
     let end = stream.next().await.unwrap_err();
-    assert_eq!(told(&end), (Code::Unavailable, "DRAINING".to_owned(), true));
+    assert_eq!(summary(&end), (Code::Unavailable, "DRAINING".to_owned(), true));
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use fanfare_model::{Offset, StartAt};
 use fanfare_partition::{AccountFilter, Partition, Positions, Role};
 use tokio::sync::watch;
 
-use super::ReadRefusal;
+use super::ReadRejection;
 
 pub(super) struct Cursor {
     pub(super) partition: Partition,
@@ -21,7 +21,7 @@ impl Cursor {
         partition: Partition,
         tenant: Tenant,
         start: &StartAt,
-    ) -> Result<Self, ReadRefusal> {
+    ) -> Result<Self, ReadRejection> {
         let positions = partition.positions();
         let next = partition.offset_of(start).await?;
         let high_watermark = positions.borrow().high_watermark;

@@ -3,7 +3,7 @@
 use fanfare_fairness::{FairLimiter, FairPermit};
 use fanfare_model::AccountId;
 
-use super::ReadRefusal;
+use super::ReadRejection;
 
 /// The limits on concurrent reads.
 #[derive(Clone, Copy, Debug)]
@@ -28,8 +28,8 @@ impl ReadLimiter {
         Self { limits, open: FairLimiter::new(limits.reads_max, limits.account_reads_max) }
     }
 
-    pub(super) fn acquire(&self, account: AccountId) -> Result<ReadPermit, ReadRefusal> {
+    pub(super) fn acquire(&self, account: AccountId) -> Result<ReadPermit, ReadRejection> {
         let ReadLimits { reads_max, account_reads_max } = self.limits;
-        self.open.try_acquire(account, 1).ok_or(ReadRefusal::TooManyReads { reads_max, account_reads_max })
+        self.open.try_acquire(account, 1).ok_or(ReadRejection::TooManyReads { reads_max, account_reads_max })
     }
 }

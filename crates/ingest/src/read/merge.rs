@@ -12,7 +12,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{EventPage, ReadQuery, ReadRefusal, cursor::Cursor};
+use super::{EventPage, ReadQuery, ReadRejection, cursor::Cursor};
 
 /// The number of bytes to read from the log at a time.
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -27,7 +27,7 @@ pub(super) struct Merge {
     tenant: Tenant,
     query: ReadQuery,
     cursors: Vec<Cursor>,
-    pages: mpsc::Sender<Result<EventPage, ReadRefusal>>,
+    pages: mpsc::Sender<Result<EventPage, ReadRejection>>,
     /// When the last page was sent.
     sent_at: Instant,
 }
@@ -44,7 +44,7 @@ impl Merge {
         tenant: Tenant,
         query: ReadQuery,
         cursors: Vec<Cursor>,
-        pages: mpsc::Sender<Result<EventPage, ReadRefusal>>,
+        pages: mpsc::Sender<Result<EventPage, ReadRejection>>,
     ) -> Self {
         Self { tenant, query, cursors, pages, sent_at: Instant::now() }
     }
@@ -53,17 +53,17 @@ impl Merge {
         let pages = self.pages.clone();
         tokio::select! {
             biased;
-            () = stop.cancelled() => drop(pages.try_send(Err(ReadRefusal::Draining))),
+            () = stop.cancelled() => drop(pages.try_send(Err(ReadRejection::Draining))),
             () = pages.closed() => {}
             result = self.read() => {
-                if let Err(refusal) = result {
-                    drop(pages.send(Err(refusal)).await);
+                if let Err(rejection) = result {
+                    drop(pages.send(Err(rejection)).await);
                 }
             }
         }
     }
 
-    async fn read(&mut self) -> Result<(), ReadRefusal> {
+    async fn read(&mut self) -> Result<(), ReadRejection> {
         let mut progress = self.send(0, Vec::new()).await;
         while let Progress::Continue = progress {
             let mut at_end = true;
@@ -99,7 +99,7 @@ impl Merge {
     }
 
     /// Reads one chunk from a partition and sends the matching events.
-    async fn read_chunk(&mut self, index: usize) -> Result<Progress, ReadRefusal> {
+    async fn read_chunk(&mut self, index: usize) -> Result<Progress, ReadRejection> {
         let account = AccountFilter::One(self.tenant.account());
         let cursor = &self.cursors[index];
         let (from, end) = (cursor.next, if self.query.follow { Offset(u64::MAX) } else { cursor.end });

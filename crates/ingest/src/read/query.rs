@@ -21,7 +21,7 @@ pub struct ReadQuery {
 
 /// An error that prevents or ends a read.
 #[derive(Debug, thiserror::Error)]
-pub enum ReadRefusal {
+pub enum ReadRejection {
     #[error("the account has no events in partition {named}: its partitions are {own:?}")]
     PartitionUnknown { named: u32, own: Vec<u16> },
     /// Skipping the partition instead would make a partial result appear complete.

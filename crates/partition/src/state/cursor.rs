@@ -52,7 +52,7 @@ pub struct AttachedFilter {
 /// - If it has a lower epoch, pending events are cancelled ([`Reason::Repointed`]) and the subscription restarts at
 ///   `start`.
 /// - If it has the same epoch and a lower filter revision, the new filter applies to future events and the cursor is
-///   kept. This fails with [`Refusal::Filter`](crate::Refusal::Filter) if too many earlier filters are still needed.
+///   kept. This fails with [`Rejection::Filter`](crate::Rejection::Filter) if too many earlier filters are still needed.
 /// - If it has the same epoch and the same or a higher filter revision, nothing changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attach {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fanfare_model::{KeyHash, Offset};
 
-use crate::{CodecError, CursorRecord, ParkedKey, RecordChange, Refusal, SinkOutage};
+use crate::{CodecError, CursorRecord, ParkedKey, RecordChange, Rejection, SinkOutage};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CursorLedger {
@@ -40,23 +40,23 @@ impl CursorLedger {
     ///
     /// # Errors
     /// If the change releases a key that is not parked, both parks and releases a key, or overflows the count.
-    pub(crate) fn named_events_after(&self, change: &RecordChange) -> Result<u64, Refusal> {
+    pub(crate) fn named_events_after(&self, change: &RecordChange) -> Result<u64, Rejection> {
         let mut parked_events = self.parked_events;
         for key in &change.released {
             let is_parked_again = change.parked.binary_search_by_key(key, |parked| parked.key).is_ok();
             let Some(before) = self.parked.get(key).filter(|_| !is_parked_again) else {
-                return Err(Refusal::Accounting);
+                return Err(Rejection::Accounting);
             };
-            parked_events = parked_events.checked_sub(before.pending).ok_or(Refusal::Accounting)?;
+            parked_events = parked_events.checked_sub(before.pending).ok_or(Rejection::Accounting)?;
         }
         for parked in &change.parked {
             let before = self.parked.get(&parked.key).map_or(0, |before| before.pending);
             parked_events = parked_events
                 .checked_sub(before)
                 .and_then(|events| events.checked_add(parked.pending))
-                .ok_or(Refusal::Accounting)?;
+                .ok_or(Rejection::Accounting)?;
         }
-        parked_events.checked_add(change.window.len() as u64).ok_or(Refusal::Accounting)
+        parked_events.checked_add(change.window.len() as u64).ok_or(Rejection::Accounting)
     }
 
     /// Applies a change that has been validated.

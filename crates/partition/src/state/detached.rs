@@ -6,7 +6,7 @@ use fanfare_codec::{Reader, Writer};
 use fanfare_model::{AccountId, SubscriptionId, Timestamp};
 
 use crate::{
-    CodecError, Counters, Refusal, SubscriptionCounters,
+    CodecError, Counters, Rejection, SubscriptionCounters,
     state::command::{decode_counters, encode_counters},
 };
 
@@ -63,11 +63,11 @@ impl DetachedSubscriptions {
         account: AccountId,
         subscription: SubscriptionId,
         epoch: u64,
-    ) -> Result<Counters, Refusal> {
+    ) -> Result<Counters, Rejection> {
         let Some(kept) = self.accounts.get_mut(&account) else { return Ok(Counters::default()) };
         match kept.iter().position(|detached| detached.subscription == subscription) {
             None => Ok(Counters::default()),
-            Some(at) if kept[at].epoch > epoch => Err(Refusal::Epoch),
+            Some(at) if kept[at].epoch > epoch => Err(Rejection::Epoch),
             Some(at) => {
                 let counters = kept.remove(at).map(|detached| detached.counters).unwrap_or_default();
                 if kept.is_empty() {

@@ -11,7 +11,7 @@ use fanfare_model::{AccountId, Offset, RedriveId, SubscriptionId, Timestamp};
 
 use super::Reply;
 use crate::{
-    CodecError, Redrive, RedriveKind, RedriveProgress, RedriveState, Refusal, StartRedrive, Withdrawals,
+    CodecError, Redrive, RedriveKind, RedriveProgress, RedriveState, Rejection, StartRedrive, Withdrawals,
     state::command::{RedriveCommand, decode_start, encode_start},
 };
 
@@ -48,7 +48,7 @@ impl Redrives {
                 Reply::Redrive(self.start(start, now, retained.start, retained.end))
             }
             RedriveCommand::Advance { term, .. } if term != header.position.term => {
-                Reply::RedriveAdvanced(Err(Refusal::Term))
+                Reply::RedriveAdvanced(Err(Rejection::Term))
             }
             RedriveCommand::Advance { progress, .. } => Reply::RedriveAdvanced(self.advance(progress, now)),
             RedriveCommand::Cancel { id, account } => Reply::Redrive(self.cancel(id, account, now)),
@@ -62,17 +62,17 @@ impl Redrives {
         now: Timestamp,
         position: Offset,
         end: Offset,
-    ) -> Result<Redrive, Refusal> {
+    ) -> Result<Redrive, Rejection> {
         if let Some(known) = self.redrives.get(&start.id) {
-            return if known.start == start { Ok(known.clone()) } else { Err(Refusal::Redrive) };
+            return if known.start == start { Ok(known.clone()) } else { Err(Rejection::Redrive) };
         }
         if start.filter.len() > FILTER_BYTES_MAX {
-            return Err(Refusal::Filter);
+            return Err(Rejection::Filter);
         }
         let running = || self.running().filter(|redrive| redrive.start.account == start.account);
         let is_busy = running().any(|redrive| redrive.start.subscription == start.subscription);
         if is_busy || running().count() >= RUNNING_MAX || !self.evict_if_full() {
-            return Err(Refusal::Redrive);
+            return Err(Rejection::Redrive);
         }
         let state = if position < end { RedriveState::Running } else { RedriveState::Done };
         let redrive = Redrive {
@@ -100,9 +100,9 @@ impl Redrives {
         first.is_some_and(|id| self.redrives.remove(&id).is_some())
     }
 
-    fn advance(&mut self, progress: RedriveProgress, now: Timestamp) -> Result<(), Refusal> {
+    fn advance(&mut self, progress: RedriveProgress, now: Timestamp) -> Result<(), Rejection> {
         let RedriveProgress { id, position, withdrawn, stayed, last_failure } = progress;
-        let Some(redrive) = self.redrives.get(&id) else { return Err(Refusal::Redrive) };
+        let Some(redrive) = self.redrives.get(&id) else { return Err(Rejection::Redrive) };
         // Dead letters that were delivered before a cancellation must still be withdrawn.
         let moves = match redrive.state {
             RedriveState::Running => true,
@@ -110,16 +110,16 @@ impl Redrives {
             RedriveState::Done => false,
         };
         if !moves {
-            return Err(Refusal::Redrive);
+            return Err(Rejection::Redrive);
         }
         let is_ordered = withdrawn.is_sorted_by(|one, next| one < next);
         let is_within = withdrawn.last().is_none_or(|last| *last < redrive.end);
         if position < redrive.position || position > redrive.end || !is_ordered || !is_within {
-            return Err(Refusal::Position);
+            return Err(Rejection::Position);
         }
         let passed = position.since(redrive.position);
         if withdrawn.len() > WITHDRAWN_MAX || stayed > passed {
-            return Err(Refusal::Accounting);
+            return Err(Rejection::Accounting);
         }
         let newly = withdrawn.into_iter().filter(|offset| self.withdraw(*offset)).count() as u64;
         let redrive = self.redrives.get_mut(&id).expect("the redrive was found above");
@@ -141,9 +141,9 @@ impl Redrives {
     }
 
     /// Cancels a redrive. Does nothing if it has already ended.
-    fn cancel(&mut self, id: RedriveId, account: AccountId, now: Timestamp) -> Result<Redrive, Refusal> {
+    fn cancel(&mut self, id: RedriveId, account: AccountId, now: Timestamp) -> Result<Redrive, Rejection> {
         let redrive = self.redrives.get_mut(&id).filter(|redrive| redrive.start.account == account);
-        let redrive = redrive.ok_or(Refusal::Redrive)?;
+        let redrive = redrive.ok_or(Rejection::Redrive)?;
         if redrive.state == RedriveState::Running {
             (redrive.state, redrive.updated) = (RedriveState::Cancelled, now);
         }

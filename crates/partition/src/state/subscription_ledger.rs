@@ -9,7 +9,8 @@ use fanfare_model::Offset;
 
 use super::cursor_ledger::CursorLedger;
 use crate::{
-    AttachedFilter, Attachment, Counters, CursorAdvance, CursorRecord, Outcome, Reason, RecordChange, Refusal,
+    AttachedFilter, Attachment, Counters, CursorAdvance, CursorRecord, Outcome, Reason, RecordChange,
+    Rejection,
 };
 
 /// Largest encoded filter in bytes.
@@ -51,19 +52,19 @@ impl SubscriptionLedger {
         cursor: &CursorAdvance,
         frontier: Offset,
         new_frontier: Offset,
-    ) -> Result<CheckedAdvance, Refusal> {
+    ) -> Result<CheckedAdvance, Rejection> {
         if cursor.epoch != self.attachment.epoch {
-            return Err(Refusal::Epoch);
+            return Err(Rejection::Epoch);
         }
         let counted = self.counted(cursor, frontier, new_frontier)?;
         if cursor.matched > counted.to.since(counted.from) {
-            return Err(Refusal::Accounting);
+            return Err(Rejection::Accounting);
         }
         let counters = add(&self.counters, cursor)?;
         let read_to = match &cursor.record {
             Some(record) => self.check_record(record, counted, counters.pending())?,
             None if counters.pending() == 0 => None,
-            None => return Err(Refusal::Accounting),
+            None => return Err(Rejection::Accounting),
         };
         let matched_to = match self.attachment.matched_to {
             Some(_) if counted.to == new_frontier && cursor.matched_to.is_some() => None,
@@ -89,7 +90,7 @@ impl SubscriptionLedger {
         cursor: &CursorAdvance,
         frontier: Offset,
         new_frontier: Offset,
-    ) -> Result<CountedRange, Refusal> {
+    ) -> Result<CountedRange, Rejection> {
         match (self.attachment.matched_to, cursor.matched_to) {
             (None, None) => {
                 let from = frontier.max(self.attachment.from);
@@ -97,7 +98,7 @@ impl SubscriptionLedger {
             }
             (Some(from), None) => Ok(CountedRange { from, to: from }),
             (Some(from), Some(to)) if from <= to && to <= new_frontier => Ok(CountedRange { from, to }),
-            (Some(_), Some(_)) | (None, Some(_)) => Err(Refusal::Position),
+            (Some(_), Some(_)) | (None, Some(_)) => Err(Rejection::Position),
         }
     }
 
@@ -108,44 +109,44 @@ impl SubscriptionLedger {
         record: &RecordChange,
         counted: CountedRange,
         pending: u64,
-    ) -> Result<Option<Offset>, Refusal> {
+    ) -> Result<Option<Offset>, Rejection> {
         if !record.is_sorted() {
-            return Err(Refusal::Position);
+            return Err(Rejection::Position);
         }
         let none = CursorLedger::default();
         let named = self.cursor.as_deref().unwrap_or(&none).named_events_after(record)?;
         if pending == 0 {
-            return if named == 0 { Ok(None) } else { Err(Refusal::Accounting) };
+            return if named == 0 { Ok(None) } else { Err(Rejection::Accounting) };
         }
         // If nothing was pending, all previously counted events are settled, whether or not the delivery task read
         // them.
         let (read_to, oldest) = match &self.cursor {
-            Some(old) if record.read_to < old.read_to() => return Err(Refusal::Position),
+            Some(old) if record.read_to < old.read_to() => return Err(Rejection::Position),
             Some(old) => (record.read_to, old.first_named().unwrap_or_else(|| old.read_to())),
             None => (record.read_to.max(counted.from), counted.from),
         };
         if read_to > counted.to || !record.is_within(oldest, read_to) {
-            return Err(Refusal::Position);
+            return Err(Rejection::Position);
         }
         // Unchanged parked keys need no check, because `read_to` never decreases.
         let parked_fit =
             record.parked.iter().all(|key| 0 < key.pending && key.pending <= read_to.since(key.from));
-        let unread = pending.checked_sub(named).ok_or(Refusal::Accounting)?;
+        let unread = pending.checked_sub(named).ok_or(Rejection::Accounting)?;
         if !parked_fit || unread > counted.to.since(read_to) {
-            return Err(Refusal::Accounting);
+            return Err(Rejection::Accounting);
         }
         Ok(Some(read_to))
     }
 
     /// Adds `new` as the newest filter, effective from its offset.
-    pub(crate) fn change_filter(&mut self, new: AttachedFilter) -> Result<(), Refusal> {
+    pub(crate) fn change_filter(&mut self, new: AttachedFilter) -> Result<(), Rejection> {
         let mut filters = self.attachment.filters.to_vec();
         // A filter that took effect at this same offset has never matched an event.
         filters.pop_if(|last| last.from == new.from && last.filter != new.filter);
         let is_full = filters.len() == FILTERS_MAX;
         match filters.last_mut() {
             Some(last) if last.filter == new.filter => last.revision = new.revision,
-            _ if is_full => return Err(Refusal::Filter),
+            _ if is_full => return Err(Rejection::Filter),
             _ => filters.push(new),
         }
         self.attachment.filters = filters.into();
@@ -198,15 +199,15 @@ impl RecordChange {
 }
 
 /// Returns `counters` plus the events that `cursor` matched and settled. Fails if more are settled than matched.
-fn add(counters: &Counters, cursor: &CursorAdvance) -> Result<Counters, Refusal> {
+fn add(counters: &Counters, cursor: &CursorAdvance) -> Result<Counters, Rejection> {
     let settled = cursor.settled.values().try_fold(0_u64, |sum, &events| sum.checked_add(events));
-    let settled = settled.ok_or(Refusal::Accounting)?;
-    let unsettled = counters.pending().checked_add(cursor.matched).ok_or(Refusal::Accounting)?;
+    let settled = settled.ok_or(Rejection::Accounting)?;
+    let unsettled = counters.pending().checked_add(cursor.matched).ok_or(Rejection::Accounting)?;
     if settled > unsettled {
-        return Err(Refusal::Accounting);
+        return Err(Rejection::Accounting);
     }
     let mut counters = counters.clone();
-    counters.matched = counters.matched.checked_add(cursor.matched).ok_or(Refusal::Accounting)?;
+    counters.matched = counters.matched.checked_add(cursor.matched).ok_or(Rejection::Accounting)?;
     for (&outcome, &events) in cursor.settled.iter().filter(|(_, events)| **events > 0) {
         *counters.settled.entry(outcome).or_default() += events;
     }

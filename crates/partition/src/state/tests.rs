@@ -107,7 +107,7 @@ impl Bench {
         epoch: u64,
         filter_revision: u64,
         start: Start,
-    ) -> Result<Attachment, Refusal> {
+    ) -> Result<Attachment, Rejection> {
         let filter = filter_revision.to_string();
         self.attach_filter(number, (epoch, filter_revision), filter.as_bytes(), start)
     }
@@ -118,7 +118,7 @@ impl Bench {
         (epoch, filter_revision): (u64, u64),
         filter: &[u8],
         start: Start,
-    ) -> Result<Attachment, Refusal> {
+    ) -> Result<Attachment, Rejection> {
         let (subscription, account, filter) = (subscription(number), account(1), filter.into());
         match self.apply(&Command::Attach { subscription, account, epoch, filter_revision, filter, start }) {
             Reply::Attached(result) => result,
@@ -126,7 +126,7 @@ impl Bench {
         }
     }
 
-    fn advance(&mut self, frontier: u64, cursors: Vec<CursorAdvance>) -> Result<(), Refusal> {
+    fn advance(&mut self, frontier: u64, cursors: Vec<CursorAdvance>) -> Result<(), Rejection> {
         let advance = Advance { frontier: Offset(frontier), cursors };
         let before = self.state.checkpoint();
         match self.apply(&Command::Advance { term: TERM, advance }) {
@@ -146,7 +146,7 @@ impl Bench {
         }
     }
 
-    fn trim(&mut self, to: u64) -> Result<Offset, Refusal> {
+    fn trim(&mut self, to: u64) -> Result<Offset, Rejection> {
         let position = Position { term: TERM, leader: 1, index: to };
         match self.apply(&Command::Trim { term: TERM, to: Offset(to), position }) {
             Reply::Trimmed(result) => result,
@@ -229,7 +229,7 @@ fn repeated_attach_repoints_changes_filter_or_is_rejected() {
     let mut settled = cursor(3, 1, record(3, &[1, 2], &[]));
     settled.epoch = 2;
     bench.advance(3, vec![settled]).unwrap();
-    assert_eq!(bench.attach(1, 1, 9, Start::Next), Err(Refusal::Epoch));
+    assert_eq!(bench.attach(1, 1, 9, Start::Next), Err(Rejection::Epoch));
     assert_eq!(bench.attach(1, 2, 5, Start::Earliest).unwrap().from, Offset(0));
     let changed = bench.attach(1, 2, 6, Start::Earliest).unwrap();
     assert_eq!((changed.from, filters(&changed)), (Offset(0), vec![(0, 5, "5"), (3, 6, "6")]));
@@ -248,7 +248,7 @@ fn detach_cancels_pending_events_and_keeps_the_counters() {
     bench.append(3);
     bench.advance(3, vec![cursor(3, 1, record(1, &[], &[]))]).unwrap();
     let detach = |epoch, reason| Command::Detach { subscription: subscription(1), epoch, reason };
-    assert_eq!(bench.apply(&detach(0, Reason::Deleted)), Reply::Detached(Err(Refusal::Epoch)));
+    assert_eq!(bench.apply(&detach(0, Reason::Deleted)), Reply::Detached(Err(Rejection::Epoch)));
     for _ in 0..2 {
         assert_eq!(bench.apply(&detach(1, Reason::Deleted)), Reply::Detached(Ok(())));
         let outcomes = vec![(Outcome::Delivered, 1), (Outcome::Cancelled(Reason::Deleted), 2)];
@@ -259,7 +259,7 @@ fn detach_cancels_pending_events_and_keeps_the_counters() {
     let detached = bench.state.counters(account(1), subscription(1)).unwrap();
     assert!(detached.detach_time.is_some());
     assert_eq!(bench.state.counters(account(2), subscription(1)), None, "another account reads nothing");
-    assert_eq!(bench.attach(1, 0, 1, Start::Next), Err(Refusal::Epoch));
+    assert_eq!(bench.attach(1, 0, 1, Start::Next), Err(Rejection::Epoch));
     bench.attach(1, 2, 1, Start::Next).unwrap();
     assert_eq!(bench.counters(1).0, 3, "the counters carry over");
     assert_eq!(bench.state.detached(account(1)), []);
@@ -319,10 +319,10 @@ fn advance_with_inconsistent_counts_is_rejected() {
         ("released with its events", 10, cursor(0, 0, releasing(&[7], record(8, &[3, 5], &[])))),
     ];
     for (name, frontier, cursor) in cases {
-        assert_eq!(unsettled().advance(frontier, vec![cursor]), Err(Refusal::Accounting), "{name}");
+        assert_eq!(unsettled().advance(frontier, vec![cursor]), Err(Rejection::Accounting), "{name}");
     }
     let twice = vec![cursor(0, 0, same()), cursor(0, 0, same())];
-    assert_eq!(unsettled().advance(10, twice), Err(Refusal::Accounting));
+    assert_eq!(unsettled().advance(10, twice), Err(Rejection::Accounting));
 }
 
 #[test]
@@ -340,15 +340,15 @@ fn advance_backwards_or_past_the_end_is_rejected() {
         ("not catching up", CursorAdvance { matched_to: Some(Offset(10)), ..cursor(0, 0, same()) }),
     ];
     for (name, cursor) in cases {
-        assert_eq!(unsettled().advance(10, vec![cursor]), Err(Refusal::Position), "{name}");
+        assert_eq!(unsettled().advance(10, vec![cursor]), Err(Rejection::Position), "{name}");
     }
     for (name, frontier) in [("frontier back", 9), ("frontier past the end", 21)] {
-        assert_eq!(unsettled().advance(frontier, vec![]), Err(Refusal::Position), "{name}");
+        assert_eq!(unsettled().advance(frontier, vec![]), Err(Rejection::Position), "{name}");
     }
     let other_epoch = CursorAdvance { epoch: 2, ..cursor(0, 0, same()) };
     let not_attached = CursorAdvance { subscription: subscription(9), ..cursor(0, 0, None) };
     for cursor in [other_epoch, not_attached] {
-        assert_eq!(unsettled().advance(10, vec![cursor]), Err(Refusal::Epoch));
+        assert_eq!(unsettled().advance(10, vec![cursor]), Err(Rejection::Epoch));
     }
 }
 
@@ -358,11 +358,11 @@ fn command_of_another_term_changes_nothing() {
     let advance = Advance { frontier: Offset(15), cursors: vec![] };
     assert_eq!(
         bench.apply(&Command::Advance { term: TERM - 1, advance }),
-        Reply::Advanced(Err(Refusal::Term))
+        Reply::Advanced(Err(Rejection::Term))
     );
     let position = Position { term: TERM, leader: 1, index: 1 };
     let trim = Command::Trim { term: TERM + 1, to: Offset(1), position };
-    assert_eq!(bench.apply(&trim), Reply::Trimmed(Err(Refusal::Term)));
+    assert_eq!(bench.apply(&trim), Reply::Trimmed(Err(Rejection::Term)));
     assert_eq!(bench.state.positions().frontier, Offset(10));
 }
 
@@ -397,16 +397,21 @@ fn catching_up_counts_for_itself_and_joins_at_the_frontier() {
         ("further", 12, vec![own(4, 11, 0, record(6, &[2, 5], &[]))], Ok(Some(11))),
         ("joins", 15, vec![own(9, 15, 0, record(6, &[2, 5], &[]))], Ok(None)),
         ("joins with nothing pending", 12, vec![own(0, 12, 2, None)], Ok(None)),
-        ("counts without moving", 12, vec![cursor(1, 0, record(6, &[2, 5], &[]))], Err(Refusal::Accounting)),
-        ("past the frontier", 12, vec![own(1, 13, 0, record(6, &[2, 5], &[]))], Err(Refusal::Position)),
-        ("back", 12, vec![own(0, 5, 0, record(6, &[2, 5], &[]))], Err(Refusal::Position)),
+        (
+            "counts without moving",
+            12,
+            vec![cursor(1, 0, record(6, &[2, 5], &[]))],
+            Err(Rejection::Accounting),
+        ),
+        ("past the frontier", 12, vec![own(1, 13, 0, record(6, &[2, 5], &[]))], Err(Rejection::Position)),
+        ("back", 12, vec![own(0, 5, 0, record(6, &[2, 5], &[]))], Err(Rejection::Position)),
         (
             "reads past what it counted",
             12,
             vec![own(0, 6, 0, record(7, &[2, 5], &[]))],
-            Err(Refusal::Position),
+            Err(Rejection::Position),
         ),
-        ("more than there are", 12, vec![own(6, 11, 0, record(6, &[2, 5], &[]))], Err(Refusal::Accounting)),
+        ("more than there are", 12, vec![own(6, 11, 0, record(6, &[2, 5], &[]))], Err(Rejection::Accounting)),
     ];
     for (name, frontier, cursors, expected) in cases {
         let mut bench = bench();
@@ -424,7 +429,7 @@ fn inflight_advance_never_skips_a_subscription_that_starts_in_the_past() {
     bench.attach(1, 1, 1, Start::Earliest).unwrap();
     bench.advance(10, vec![]).unwrap();
     assert_eq!(bench.state.attachment(subscription(1)).unwrap().matched_to, Some(Offset(0)));
-    assert_eq!(bench.trim(1), Err(Refusal::Unsettled));
+    assert_eq!(bench.trim(1), Err(Rejection::Unsettled));
 }
 
 #[test]
@@ -441,12 +446,12 @@ fn trim_stops_at_the_first_unsettled_offset() {
         bench.attach(1, 1, 1, Start::Next).unwrap();
         bench.append(20);
         bench.advance(10, vec![cursor(10, settled, record)]).unwrap();
-        assert_eq!(bench.trim(floor + 1), Err(Refusal::Unsettled), "{name}");
+        assert_eq!(bench.trim(floor + 1), Err(Rejection::Unsettled), "{name}");
         assert_eq!(bench.trim(floor), Ok(Offset(floor)), "{name}");
         let anchor = bench.state.anchor().unwrap();
         assert_eq!((anchor.next_offset, anchor.position.index), (floor, floor), "{name}");
-        assert_eq!(bench.trim(floor - 1), Err(Refusal::Position), "{name}");
-        assert_eq!(bench.trim(21), Err(Refusal::Position), "{name}");
+        assert_eq!(bench.trim(floor - 1), Err(Rejection::Position), "{name}");
+        assert_eq!(bench.trim(21), Err(Rejection::Position), "{name}");
     }
 }
 

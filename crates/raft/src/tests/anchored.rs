@@ -124,7 +124,7 @@ async fn isolated_leader_is_replaced_and_its_uncommitted_proposal_is_not_applied
     assert!(new_term > term);
     let kept = new.apply(new_term, add(1, b"kept")).await;
 
-    network.mend();
+    network.heal();
     old.reaches("follows the new leader", |ledger| {
         ledger.seen.last().is_some_and(|seen| seen.position == kept.position)
     })

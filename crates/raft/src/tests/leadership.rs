@@ -75,7 +75,7 @@ async fn isolated_leader_loses_its_lease_before_another_is_elected() {
     let (first, second) = (new[0].leading(), new[1].leading());
     tokio::select! { _ = first => (), _ = second => () };
     assert!(!lease.is_valid(), "two leaders may act");
-    network.mend();
+    network.heal();
     becomes(old, "follows", |role| matches!(role, Role::Follower { .. })).await;
     for node in nodes {
         leave(&network, node).await;
@@ -94,7 +94,7 @@ async fn leader_resumes_in_the_same_term_when_its_quorum_returns() {
         network.cut(old.replica, other);
     }
     becomes(old, "its lease expires", |role| *role == Role::LeaseExpired { term }).await;
-    network.mend();
+    network.heal();
     let mut lease = old.group.lease();
     timeout(DEADLINE, lease.valid()).await.expect("a quorum responds again");
     becomes(old, "resumes as leader", |role| *role == Role::Leader { term }).await;
@@ -119,7 +119,7 @@ async fn leader_that_receives_nothing_is_replaced_and_writes_continue() {
     }
     becomes(&nodes[at], "its lease expires", |role| !matches!(role, Role::Leader { .. })).await;
     somebody_applies(&nodes).await;
-    network.mend();
+    network.heal();
     becomes(&nodes[at], "has caught up", |role| role.elected_term() != Some(term)).await;
     for node in nodes {
         leave(&network, node).await;

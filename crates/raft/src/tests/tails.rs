@@ -69,15 +69,15 @@ async fn uncommitted_tails_from_several_terms_are_replaced_by_committed_entries(
     lost.extend(uncommitted(&nodes[second], second_term, &[4, 1]).await);
 
     // Keep the two replicas with tails apart, so that the third chooses between its own log and the first's.
-    let (second_replica, mended) = (nodes[second].replica, 6 - nodes[first].replica - nodes[second].replica);
-    network.mend();
+    let (second_replica, healed) = (nodes[second].replica, 6 - nodes[first].replica - nodes[second].replica);
+    network.heal();
     network.cut(second_replica, nodes[first].replica);
-    network.cut(second_replica, mended);
+    network.cut(second_replica, healed);
     let (third, third_term) = leader_above(&nodes, second_term).await;
     for count in [2, 3] {
         nodes[third].apply(third_term, add(count, b"y")).await;
     }
-    network.mend();
+    network.heal();
     nodes[third].apply(third_term, add(1, b"z")).await;
     for node in &nodes {
         assert_same(node, &nodes[third], 0).await;

@@ -103,7 +103,7 @@ async fn appends_are_pipelined_up_to_the_window() {
         let most = network.report(lead, follower).unanswered_appends_max;
         assert!((4..=16).contains(&most), "{most} appends to {follower} were in flight");
     }
-    network.mend();
+    network.heal();
     for node in &nodes {
         assert_same(node, &nodes[at], 0).await;
     }
@@ -148,7 +148,7 @@ async fn replicas_agree_over_links_that_lose_repeat_delay_and_reorder() {
     }
     assert!(accepted > 15 * rounds, "only {accepted} of {} proposals were applied", 30 * rounds);
 
-    network.mend();
+    network.heal();
     let (at, term) = leader(&nodes).await;
     nodes[at].apply(term, add(1, b"last")).await;
     for node in &nodes {
@@ -197,7 +197,7 @@ async fn silent_follower_blocks_neither_commits_nor_purging() {
     let most = network.report(lead, silent).unanswered_appends_max;
     assert!(most <= 2 * 16, "a window of the stream and one of its successor, not {most}");
 
-    network.mend();
+    network.heal();
     for node in &nodes {
         assert_same(node, &nodes[at], purged.index).await;
     }
@@ -248,15 +248,15 @@ async fn snapshot_survives_lost_repeated_reordered_and_damaged_chunks() {
     };
     network.disturb(lead, 4, faults);
     // Periodic faults could hit the same chunk repeatedly, so stop them once each has taken effect.
-    let mended = async {
+    let healed = async {
         let bitten = eventually(|| {
             let report = network.report(lead, 4);
             report.corrupted > 0 && report.repeated > 0 && report.lost > 0
         });
         timeout(DEADLINE, bitten).await.expect("every kind of fault takes effect");
-        network.mend();
+        network.heal();
     };
-    let (learner, ()) = tokio::join!(learns_all(&network, &nodes[at]), mended);
+    let (learner, ()) = tokio::join!(learns_all(&network, &nodes[at]), healed);
     assert_eq!(learner.calls.restored(), 1, "one snapshot, as a whole");
     leave(&network, learner).await;
     leave_all(&network, nodes).await;

@@ -160,12 +160,12 @@ impl IncomingRequest {
 
     /// Rejects without waiting. If the connection's queue is full, the rejection is dropped and the sender times out.
     fn reject_immediately(&self, reason: &'static str) {
-        let sent = self.connection.send(self.class, self.reply(MessageKind::Refusal, reason.into()));
+        let sent = self.connection.send(self.class, self.reply(MessageKind::Rejection, reason.into()));
         drop(sent.now_or_never());
     }
 
     async fn refuse(self, reason: &'static str) {
-        self.send(MessageKind::Refusal, reason.into()).await;
+        self.send(MessageKind::Rejection, reason.into()).await;
     }
 
     async fn answer(self, body: Bytes) {

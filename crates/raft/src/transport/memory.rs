@@ -93,7 +93,7 @@ impl MemoryNetwork {
     }
 
     /// Restores all links.
-    pub fn mend(&self) {
+    pub fn heal(&self) {
         for link in self.links(|_, _| true) {
             link.state.is_cut(false);
             link.state.disturb(LinkFaults::default());

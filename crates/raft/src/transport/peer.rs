@@ -42,7 +42,7 @@ pub enum MessageKind {
     /// The response to the request with the same correlation id.
     Answer,
     /// The receiver rejected the request. The body is the reason, as text.
-    Refusal,
+    Rejection,
 }
 
 /// A message between two replicas of a group.

@@ -52,8 +52,8 @@ impl PeerCalls {
         self.reads.pass(&self.raft, &self.peer(leader)?).await
     }
 
-    /// See [`Group::others_answer`](crate::Group::others_answer).
-    pub(crate) async fn others_answer(&self, voters: &BTreeSet<ReplicaId>) -> bool {
+    /// See [`Group::other_voters_respond`](crate::Group::other_voters_respond).
+    pub(crate) async fn other_voters_respond(&self, voters: &BTreeSet<ReplicaId>) -> bool {
         let others = voters.iter().filter(|voter| **voter != self.identity.replica);
         let answers = others.map(async |voter| {
             let Ok(peer) = self.peer(*voter) else { return false };

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
-use fanfare_cluster::{Founders, FoundersError};
+use fanfare_cluster::{InitialMembers, InitialMembersError};
 use fanfare_tls::CertificateFiles;
 use serde::{Deserialize, Serialize};
 
@@ -67,11 +67,11 @@ impl PeerTlsConfig {
 
 impl ClusterConfig {
     /// Returns the initial members, or `None` in a single-node deployment.
-    pub(crate) fn founders(&self) -> Result<Option<Founders>, FoundersError> {
+    pub(crate) fn founders(&self) -> Result<Option<InitialMembers>, InitialMembersError> {
         if self.initial_peers.is_empty() {
             return Ok(None);
         }
-        Founders::new(&self.address, &self.initial_peers).map(Some)
+        InitialMembers::new(&self.address, &self.initial_peers).map(Some)
     }
 
     /// Validates this section. `listen_peers` is the value of `listen.peers`.

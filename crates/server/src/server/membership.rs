@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-use fanfare_cluster::{FounderStanding, Founders, Founding, PeerTls, TcpTransport};
+use fanfare_cluster::{BootstrapState, Founding, InitialMembers, PeerTls, TcpTransport};
 use fanfare_environment::{Environment, MajorityClock};
 use fanfare_log::{DiskFileSystem, FileSystem, Store};
 use fanfare_raft::{Host, HostOptions, Member};
@@ -63,7 +63,7 @@ impl Membership {
     /// without this node.
     async fn of_cluster(
         config: &Config,
-        founders: Founders,
+        founders: InitialMembers,
         environment: Environment,
         tasks: TaskTracker,
         stop: CancellationToken,
@@ -77,8 +77,8 @@ impl Membership {
         let is_new = data_directory::contents(&config.node.data_dir)? == Contents::Empty;
         let store = if is_new { None } else { Some(store::open(config)?) };
         let standing =
-            store.as_ref().map_or(Ok(FounderStanding::Empty), |store| standing_of(store, &founders))?;
-        let transport = TcpTransport::of_founder(founders.clone(), standing, clock, tasks.clone());
+            store.as_ref().map_or(Ok(BootstrapState::Empty), |store| standing_of(store, &founders))?;
+        let transport = TcpTransport::for_initial_member(founders.clone(), standing, clock, tasks.clone());
         let certificate = peer_certificate(config, &environment)?;
         let transport = match &certificate {
             Some(certificate) => {
@@ -98,7 +98,7 @@ impl Membership {
             None => create_store(config, &founding).await?,
         };
         let own = store.identity();
-        if !matches!(standing, FounderStanding::Founded(_)) {
+        if !matches!(standing, BootstrapState::Founded(_)) {
             founding.complete(own).await?;
             let (store, list) = (store.clone(), addresses(&founders));
             // Save this before opening any Raft group. From then on, losing this node's data matters to the cluster.
@@ -106,7 +106,7 @@ impl Membership {
                 .await??;
             tracing::info!(node = own.node, "bootstrapped the cluster");
         }
-        transport.stand_as(FounderStanding::Founded(own));
+        transport.stand_as(BootstrapState::Founded(own));
         let catch_up_bytes = config.cluster.catch_up_bytes.0.try_into().ok();
         let options = HostOptions { catch_up_bytes, ..HostOptions::default() };
         let host = Host::new(options, store.clone(), Arc::new(transport.clone()), environment);
@@ -143,11 +143,11 @@ fn check_single_node(store: &Store) -> anyhow::Result<()> {
     )
 }
 
-fn standing_of(store: &Store, founders: &Founders) -> anyhow::Result<FounderStanding> {
+fn standing_of(store: &Store, founders: &InitialMembers) -> anyhow::Result<BootstrapState> {
     let own = store.identity();
     // A replacement node can have any address.
     ensure!(
-        founders.number() == Some(own.node) || !Founders::is_founder(own.node),
+        founders.number() == Some(own.node) || !InitialMembers::is_initial_member(own.node),
         "the data directory belongs to node {}, but {} is not that node's address in cluster.initial_peers. \
              Set cluster.initial_peers and cluster.address to their original values",
         own.node,
@@ -160,7 +160,7 @@ fn standing_of(store: &Store, founders: &Founders) -> anyhow::Result<FounderStan
             "the data directory belongs to a single-node deployment. Bootstrapping a cluster requires empty \
                  data directories"
         );
-        return Ok(FounderStanding::Member(own));
+        return Ok(BootstrapState::Member(own));
     };
     let (list, configured) = (String::from_utf8_lossy(&list), addresses(founders));
     ensure!(
@@ -168,7 +168,7 @@ fn standing_of(store: &Store, founders: &Founders) -> anyhow::Result<FounderStan
         "cluster.initial_peers lists {configured}, but the cluster was bootstrapped with {list}. Restore the \
              original list"
     );
-    Ok(FounderStanding::Founded(own))
+    Ok(BootstrapState::Founded(own))
 }
 
 async fn create_store(config: &Config, founding: &Founding) -> anyhow::Result<Store> {
@@ -183,7 +183,7 @@ async fn create_store(config: &Config, founding: &Founding) -> anyhow::Result<St
     store::open(config)
 }
 
-fn addresses(founders: &Founders) -> String {
+fn addresses(founders: &InitialMembers) -> String {
     let addresses = founders.members().into_iter().map(|member| member.address);
     addresses.collect::<Vec<_>>().join(", ")
 }

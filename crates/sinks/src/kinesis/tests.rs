@@ -1,6 +1,6 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use fanfare_environment::Environment;
-use fanfare_testkit::{Answer, ReceivedRequest, Receiver, answer_with};
+use fanfare_testkit::{Answer, ReceivedRequest, Receiver, response_with};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -66,7 +66,7 @@ fn put_records(seen: &ReceivedRequest, failing: &impl Fn(&str) -> Option<&'stati
         })
         .collect();
     let failed = results.iter().filter(|result| result.get("ErrorCode").is_some()).count();
-    answer_with(200, json!({"FailedRecordCount": failed, "Records": results}).to_string())
+    response_with(200, json!({"FailedRecordCount": failed, "Records": results}).to_string())
 }
 
 /// Partition key and event of each record of a request.
@@ -146,7 +146,7 @@ async fn record_is_the_event_under_its_own_key() {
 async fn response_with_wrong_record_count_settles_nothing() {
     let body =
         json!({"FailedRecordCount": 0, "Records": [{"SequenceNumber": "1", "ShardId": "s"}]}).to_string();
-    let service = Receiver::start(move |_| answer_with(200, body.clone())).await;
+    let service = Receiver::start(move |_| response_with(200, body.clone())).await;
     let sink = sink(&config(&format!("http://{}", service.address())), &dev());
     let outcomes = sink.attempt(vec![delivery(1), delivery(2)], &always).await;
     assert_eq!(outcomes.iter().map(class).collect::<Vec<_>>(), [("retry", Failure::PROTOCOL); 2]);
@@ -167,7 +167,7 @@ async fn rejected_request_has_one_outcome_for_all_records() {
         (503, "ServiceUnavailable", 2, ("down", Failure::SERVICE)),
     ] {
         let body = json!({"__type": code, "message": "message of the service"}).to_string();
-        let service = Receiver::start(move |_| answer_with(status, body.clone())).await;
+        let service = Receiver::start(move |_| response_with(status, body.clone())).await;
         let sink = sink(&config(&format!("http://{}", service.address())), &dev());
         let outcomes = sink.attempt((0..events).map(delivery).collect(), &always).await;
         assert_eq!(outcomes.len() as u64, events);
@@ -186,7 +186,7 @@ async fn rejected_request_has_one_outcome_for_all_records() {
 #[tokio::test]
 async fn private_endpoint_errors_are_hidden_from_the_owner() {
     let refusal = json!({"__type": "Secret", "message": "of the network"}).to_string();
-    let refusing = Receiver::start(move |_| answer_with(400, refusal.clone())).await;
+    let refusing = Receiver::start(move |_| response_with(400, refusal.clone())).await;
     let partial = service(|_| Some("Secret")).await;
     let private = EgressPolicy { show_private_answers: false, ..dev() };
     for service in [refusing, partial] {
@@ -244,7 +244,7 @@ async fn service_is_reached_through_the_operators_proxy() {
 async fn role_is_assumed_with_its_external_id() {
     let service = Receiver::start(|seen| match seen.headers.get("x-amz-target") {
         Some(_) => put_records(seen, &|_| None),
-        None => answer_with(
+        None => response_with(
             200,
             "<AssumeRoleResponse xmlns=\"https://sts.amazonaws.com/doc/2011-06-15/\"><AssumeRoleResult>\
              <Credentials><AccessKeyId>ASSUMED</AccessKeyId><SecretAccessKey>s</SecretAccessKey>\
@@ -277,7 +277,7 @@ async fn role_is_assumed_with_its_external_id() {
 #[tokio::test]
 async fn sink_is_down_if_its_role_cannot_be_assumed() {
     let service = Receiver::start(|_| {
-        answer_with(
+        response_with(
             403,
             "<ErrorResponse xmlns=\"https://sts.amazonaws.com/doc/2011-06-15/\"><Error><Type>Sender</Type>\
              <Code>AccessDenied</Code><Message>not authorized to perform: sts:AssumeRole</Message></Error>\

@@ -8,7 +8,7 @@ use std::{cell::Cell, convert::Infallible, net::SocketAddr, sync::Arc, time::Dur
 use fanfare_environment::{Clock, Environment, Simulation};
 use fanfare_model::{AccountKeys, Secret, Timestamp};
 use fanfare_proto::v1::{WebhookHeader, WebhookMethod};
-use fanfare_testkit::{Receiver, answer_with};
+use fanfare_testkit::{Receiver, response_with};
 use futures_util::{StreamExt, stream};
 use http::{Method, Response};
 use http_body_util::{BodyExt, StreamBody};
@@ -303,7 +303,7 @@ async fn redirects_are_not_followed() {
     for status in [301, 302, 303, 307, 308] {
         let location = location.clone();
         let receiver = Receiver::start(move |_| {
-            let mut response = answer_with(status, "");
+            let mut response = response_with(status, "");
             response.headers_mut().insert("location", location.parse().unwrap());
             response
         })
@@ -318,7 +318,7 @@ async fn redirects_are_not_followed() {
 #[tokio::test]
 async fn retry_after_reaches_the_outcome() {
     let receiver = Receiver::start(|_| {
-        let mut response = answer_with(429, "slow down");
+        let mut response = response_with(429, "slow down");
         response.headers_mut().insert("retry-after", "7".parse().unwrap());
         response
     })
@@ -332,7 +332,7 @@ async fn retry_after_reaches_the_outcome() {
 
 #[tokio::test]
 async fn private_address_responses_are_hidden_from_the_owner() {
-    let receiver = Receiver::start(|_| answer_with(500, "secret of the network")).await;
+    let receiver = Receiver::start(|_| response_with(500, "secret of the network")).await;
     let named = format!("http://localhost:{}/", receiver.address().port());
     let loopback = vec!["127.0.0.0/8".parse().unwrap(), "::1/128".parse().unwrap()];
     for policy in [
@@ -409,7 +409,7 @@ async fn idle_connection_is_closed_after_its_idle_time() {
 #[tokio::test]
 async fn request_returned_by_a_closed_connection_goes_out_on_another() {
     let receiver = Receiver::start(|_| {
-        let mut response = answer_with(200, "");
+        let mut response = response_with(200, "");
         response.headers_mut().insert("connection", "close".parse().unwrap());
         response
     })

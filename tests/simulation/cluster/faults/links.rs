@@ -35,7 +35,7 @@ pub(super) async fn leave_uncommitted_tail(injector: &Injector<'_>) -> bool {
     let (number, before) = (cluster.members[place].number(), cluster.world.trace.truncations());
     injector.others(number).for_each(|other| cluster.network.cut(number, other));
     injector.pause(1_300, 2_000).await;
-    cluster.network.mend();
+    cluster.network.heal();
     injector.pause(300, 800).await;
     cluster.world.trace.truncations() > before
 }

@@ -139,7 +139,7 @@ pub(super) async fn stay_away(injector: &Injector<'_>) -> anyhow::Result<bool> {
     }
     injector.start(&[member]).await?;
     injector.pause(500, 1_000).await;
-    cluster.network.mend();
+    cluster.network.heal();
     Ok(cluster.world.trace.snapshots() > before)
 }
 

@@ -30,7 +30,7 @@ pub(super) fn transition(
 /// Records a written dead letter in the error log.
 pub(super) fn given_up(context: &LeaderContext, subscription: &Subscription, letter: &DeadLetterRequest) {
     let Some(route) = subscription.lock().sink.as_ref().map(|sink| subscription.route(sink)) else { return };
-    let code = if letter.reason == Reason::Retention { ErrorCode::EXPIRED } else { ErrorCode::GIVEN_UP };
+    let code = if letter.reason == Reason::Retention { ErrorCode::EXPIRED } else { ErrorCode::DEAD_LETTERED };
     let message = format!("an event was dead-lettered ({}): {}", letter.reason.name(), letter.detail);
     context.delivery.sinks.recorder.error(
         route,

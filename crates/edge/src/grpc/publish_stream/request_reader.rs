@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use fanfare_ingest::{BatchSize, Ingest, PublishBatch, PublishSession, Refusal};
+use fanfare_ingest::{BatchSize, Ingest, PublishBatch, PublishSession, Rejection};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
@@ -53,7 +53,7 @@ impl RequestReader {
         let node_end = Box::pin(async move {
             stop.cancelled().await;
             sleep(SHUTDOWN_GRACE_PERIOD).await;
-            Problem::from(&Refusal::Draining)
+            Problem::from(&Rejection::Draining)
         });
         Self { ingest, session, key_end, node_end, requests, items, window, read_ahead: None }
     }

@@ -138,7 +138,7 @@ async fn revocation_rejects_key_immediately_and_ends_its_streams() {
     answer(keys(&node, &owner.key).revoke_api_key(request)).await.unwrap();
     assert_eq!(code(&node, &revoked).await, Code::Unauthenticated);
     for end in [end_of(published).await, end_of(read).await] {
-        assert_eq!(told(&end), (Code::Unauthenticated, "KEY_INVALID".to_owned()));
+        assert_eq!(summary(&end), (Code::Unauthenticated, "KEY_INVALID".to_owned()));
         assert!(end.message().contains("revoked"), "{end}");
     }
 }
@@ -159,10 +159,10 @@ async fn key_cannot_manage_a_more_privileged_key() {
         answer(admin.clone().revoke_api_key(revoke.clone())).await.map(drop).unwrap_err(),
     ];
     for refusal in refusals {
-        assert_eq!(told(&refusal), (Code::PermissionDenied, "PERMISSION_DENIED".to_owned()));
+        assert_eq!(summary(&refusal), (Code::PermissionDenied, "PERMISSION_DENIED".to_owned()));
     }
     let last = answer(keys(&node, &operator).revoke_api_key(revoke)).await.unwrap_err();
-    assert_eq!(told(&last), (Code::FailedPrecondition, "LAST_OPERATOR_KEY".to_owned()));
+    assert_eq!(summary(&last), (Code::FailedPrecondition, "LAST_OPERATOR_KEY".to_owned()));
     assert!(last.message().contains("create another one first"), "{last}");
     assert_eq!(node.catalog.view(), before);
 }

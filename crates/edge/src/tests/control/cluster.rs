@@ -15,13 +15,13 @@ async fn single_node_rejects_cluster_operations_with_a_reason() {
     assert!(own.leads_catalog && !own.drained, "{own:?}");
 
     let last = answer(client.drain_node(DrainNodeRequest { id: own.id })).await.unwrap_err();
-    assert_eq!(told(&last), (Code::FailedPrecondition, "LAST_UNDRAINED_NODE".to_owned()));
+    assert_eq!(summary(&last), (Code::FailedPrecondition, "LAST_UNDRAINED_NODE".to_owned()));
     let unknown = answer(client.undrain_node(UndrainNodeRequest { id: 9 })).await.unwrap_err();
-    assert_eq!(told(&unknown), (Code::NotFound, "NODE_UNKNOWN".to_owned()));
+    assert_eq!(summary(&unknown), (Code::NotFound, "NODE_UNKNOWN".to_owned()));
     let mut transfer = async |partition: &str, node_id| {
         let request = TransferLeadershipRequest { partition: partition.to_owned(), node_id };
         answer(client.transfer_leadership(request)).await.unwrap_err()
     };
     assert_eq!(field(&transfer("events/77", own.id).await), "partition");
-    assert_eq!(told(&transfer("events/0", 9).await).1, "NODE_UNKNOWN");
+    assert_eq!(summary(&transfer("events/0", 9).await).1, "NODE_UNKNOWN");
 }

@@ -37,11 +37,11 @@ async fn an_event_type_is_created_read_changed_and_deleted() {
     assert_eq!((updated.status(), &updated.create_time), (EventTypeStatus::Deprecated, &created.create_time));
     assert_ne!((&updated.etag, &updated.update_time), (&created.etag, &created.update_time));
     let stale = update(&caller, change.clone()).await.unwrap_err();
-    assert_eq!(told(&stale), (Code::Aborted, "ETAG_MISMATCH".to_owned()));
+    assert_eq!(summary(&stale), (Code::Aborted, "ETAG_MISMATCH".to_owned()));
     assert_eq!(stale.get_details_error_info().unwrap().metadata["current"], updated.etag);
     let nonsense =
         update(&caller, EventType { etag: "nonsense".to_owned(), ..change.clone() }).await.unwrap_err();
-    assert_eq!(told(&nonsense).1, "ETAG_MISMATCH");
+    assert_eq!(summary(&nonsense).1, "ETAG_MISMATCH");
     update(&caller, EventType { etag: String::new(), ..change }).await.unwrap();
 
     answer(
@@ -53,7 +53,7 @@ async fn an_event_type_is_created_read_changed_and_deleted() {
     .await
     .unwrap();
     let gone = answer(client.get_event_type(get())).await.unwrap_err();
-    assert_eq!(told(&gone), (Code::NotFound, "EVENT_TYPE_UNKNOWN".to_owned()));
+    assert_eq!(summary(&gone), (Code::NotFound, "EVENT_TYPE_UNKNOWN".to_owned()));
     assert_eq!(gone.get_details_resource_info().unwrap().resource_name, "order.paid");
 }
 
@@ -95,7 +95,7 @@ async fn invalid_event_types_name_their_field() {
     assert_eq!(field(&none.unwrap_err()), "event_type");
     create(&caller, named("a")).await.unwrap();
     let exists = create(&caller, named("a")).await.unwrap_err();
-    assert_eq!(told(&exists), (Code::AlreadyExists, "EVENT_TYPE_EXISTS".to_owned()));
+    assert_eq!(summary(&exists), (Code::AlreadyExists, "EVENT_TYPE_EXISTS".to_owned()));
     let limit = create(&caller, named("b")).await.unwrap_err();
     assert_eq!(limit.code(), Code::ResourceExhausted);
     assert!(limit.get_details_quota_failure().is_some() && limit.get_details_retry_info().is_none());
@@ -111,7 +111,7 @@ async fn invalid_event_types_name_their_field() {
     assert_eq!(field(&masked("title").await), "update_mask");
     assert_eq!(field(&masked("account_id").await), "event_type.account_id", "it is read-only");
     let unknown = update(&caller, EventType { status: 1, ..named("z") }).await.unwrap_err();
-    assert_eq!(told(&unknown).1, "EVENT_TYPE_UNKNOWN");
+    assert_eq!(summary(&unknown).1, "EVENT_TYPE_UNKNOWN");
 }
 
 #[tokio::test]
@@ -139,7 +139,7 @@ async fn a_page_token_is_valid_for_its_own_list_only() {
     let other =
         answer(caller.schemas.clone().list_schemas(ListSchemasRequest { page_size: 2, page_token: first }))
             .await;
-    assert_eq!(told(&other.unwrap_err()), (Code::InvalidArgument, "PAGE_TOKEN_INVALID".to_owned()));
+    assert_eq!(summary(&other.unwrap_err()), (Code::InvalidArgument, "PAGE_TOKEN_INVALID".to_owned()));
     let nonsense = list(2, "nonsense".to_owned()).await.unwrap_err();
-    assert_eq!(told(&nonsense).1, "PAGE_TOKEN_INVALID");
+    assert_eq!(summary(&nonsense).1, "PAGE_TOKEN_INVALID");
 }

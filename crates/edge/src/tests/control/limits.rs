@@ -32,7 +32,7 @@ async fn changed_limits_apply_to_the_next_resource() {
             caller.sink(webhook("https://example.com/")).await.unwrap();
         }
         let refused = caller.sink(webhook("https://example.com/")).await.unwrap_err();
-        assert_eq!(told(&refused), (Code::ResourceExhausted, "SINKS_LIMIT".to_owned()));
+        assert_eq!(summary(&refused), (Code::ResourceExhausted, "SINKS_LIMIT".to_owned()));
     }
 
     // A field that is in the mask but unset reverts to its default.
@@ -44,7 +44,7 @@ async fn changed_limits_apply_to_the_next_resource() {
     assert_eq!(field(&update(&id, retained(1), &[]).await.unwrap_err()), "limits.retained_bytes_max");
     assert_eq!(update(&id, retained(1 << 30), &[]).await.unwrap().own, Some(retained(1 << 30)));
     let unknown = update("AC00000000000000000000000000000000", sinks(Some(1)), &[]).await.unwrap_err();
-    assert_eq!(told(&unknown), (Code::NotFound, "ACCOUNT_UNKNOWN".to_owned()));
+    assert_eq!(summary(&unknown), (Code::NotFound, "ACCOUNT_UNKNOWN".to_owned()));
 }
 
 #[tokio::test]
@@ -77,7 +77,7 @@ async fn publish_rate_limit_affects_only_its_account() {
     assert_eq!(publish(&other, 0..100).await + publish(&other, 100..200).await, 200);
     let mut publisher = node.node.publisher(&acme.key);
     let refused = answer(publisher.publish(PublishRequest { event: Some(event("x")) })).await.unwrap_err();
-    assert_eq!(told(&refused), (Code::ResourceExhausted, "PUBLISH_RATE_LIMIT".to_owned()));
+    assert_eq!(summary(&refused), (Code::ResourceExhausted, "PUBLISH_RATE_LIMIT".to_owned()));
     let retry = refused.get_details_retry_info().unwrap().retry_delay.unwrap();
     assert!(retry > Duration::from_secs(30), "{retry:?}");
 }

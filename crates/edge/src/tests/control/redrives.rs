@@ -35,7 +35,7 @@ async fn retried_purge_does_not_start_again() {
     assert_eq!(begun.account_id, acme.tenant.account().to_string());
     let other = PurgeDeadLettersRequest { filter: None, ..wanted("monday") };
     let reused = purge(&acme, other).await.unwrap_err();
-    assert_eq!(told(&reused), (Code::AlreadyExists, "REQUEST_ID_REUSED".to_owned()));
+    assert_eq!(summary(&reused), (Code::AlreadyExists, "REQUEST_ID_REUSED".to_owned()));
     assert_ne!(purge(&acme, wanted("")).await.unwrap().id, begun.id);
 
     let mut letters = acme.dead_letters.clone();
@@ -51,7 +51,7 @@ async fn retried_purge_does_not_start_again() {
         answer(foreign.get_redrive(GetRedriveRequest { id: begun.id.clone() })).await.map(drop),
         answer(foreign.cancel_redrive(CancelRedriveRequest { id: begun.id.clone() })).await.map(drop),
     ] {
-        assert_eq!(told(&refused.unwrap_err()).1, "REDRIVE_UNKNOWN");
+        assert_eq!(summary(&refused.unwrap_err()).1, "REDRIVE_UNKNOWN");
     }
     let mut logs = super::activity::logs(&node, &acme);
     let request = ListAuditRecordsRequest { name: begun.id, ..Default::default() };
@@ -74,7 +74,7 @@ async fn redrive_with_unknown_subscription_or_invalid_filter_names_field() {
         ..RedriveDeadLettersRequest::default()
     };
     let unknown = answer(acme.dead_letters.clone().redrive_dead_letters(request)).await.unwrap_err();
-    assert_eq!(told(&unknown).1, "SUBSCRIPTION_UNKNOWN");
+    assert_eq!(summary(&unknown).1, "SUBSCRIPTION_UNKNOWN");
     let by_ids = |ids: &[&str]| DeadLetterFilter {
         ids: ids.iter().map(|id| (*id).to_owned()).collect(),
         ..DeadLetterFilter::default()

@@ -28,7 +28,7 @@ async fn versions_are_numbered_immutable_and_have_a_dataschema_uri() {
     }
     let request = GetSchemaVersionRequest { schema_id: "Order".to_owned(), version: 3 };
     let missing = answer(client.get_schema_version(request)).await.unwrap_err();
-    assert_eq!(told(&missing), (Code::NotFound, "SCHEMA_UNKNOWN".to_owned()));
+    assert_eq!(summary(&missing), (Code::NotFound, "SCHEMA_UNKNOWN".to_owned()));
 
     let request =
         |page_token| ListSchemaVersionsRequest { schema_id: "Order".to_owned(), page_size: 1, page_token };
@@ -44,7 +44,7 @@ async fn versions_are_numbered_immutable_and_have_a_dataschema_uri() {
     let updated = answer(client.update_schema(request(change.clone()))).await.unwrap().schema.unwrap();
     assert_eq!((updated.description.as_str(), updated.latest_version), ("orders", 2));
     let stale = answer(client.update_schema(request(change))).await.unwrap_err();
-    assert_eq!(told(&stale).1, "ETAG_MISMATCH");
+    assert_eq!(summary(&stale).1, "ETAG_MISMATCH");
 }
 
 #[tokio::test]
@@ -70,7 +70,7 @@ async fn incompatible_version_is_rejected_with_counterexample() {
     };
     let before = node.catalog.view();
     let refused = add(5).await.unwrap_err();
-    assert_eq!(told(&refused), (Code::FailedPrecondition, "SCHEMA_INCOMPATIBLE".to_owned()));
+    assert_eq!(summary(&refused), (Code::FailedPrecondition, "SCHEMA_INCOMPATIBLE".to_owned()));
     assert!(refused.message().contains(r#""minLength":6"#), "{refused}");
     assert_eq!(node.catalog.view(), before);
     let added = add(20).await.unwrap();
@@ -83,7 +83,7 @@ async fn incompatible_version_is_rejected_with_counterexample() {
     add(5).await.expect("compatibility is no longer checked");
     let unknown =
         answer(caller.schemas.clone().update_schema(update(Schema { compatibility: 9, ..schema }))).await;
-    assert_eq!(told(&unknown.unwrap_err()).1, "REQUEST_INVALID");
+    assert_eq!(summary(&unknown.unwrap_err()).1, "REQUEST_INVALID");
 }
 
 #[tokio::test]
@@ -109,7 +109,7 @@ async fn unusable_documents_are_rejected_and_not_stored() {
     ];
     for (document, reason, place) in table {
         let status = create(&caller, "Order", document).await.unwrap_err();
-        assert_eq!(told(&status), (Code::InvalidArgument, reason.to_owned()), "{place}: {status}");
+        assert_eq!(summary(&status), (Code::InvalidArgument, reason.to_owned()), "{place}: {status}");
         assert_eq!(field(&status), place);
     }
     let remote = create(&caller, "Order", r#"{"$ref": "https://example.com/s.json"}"#).await.unwrap_err();
@@ -131,7 +131,7 @@ async fn a_schema_in_use_is_not_deleted() {
     let delete = || DeleteSchemaRequest { id: "Order".to_owned(), ..Default::default() };
     let mut client = caller.schemas.clone();
     let used = answer(client.delete_schema(delete())).await.unwrap_err();
-    assert_eq!(told(&used), (Code::FailedPrecondition, "SCHEMA_IN_USE".to_owned()));
+    assert_eq!(summary(&used), (Code::FailedPrecondition, "SCHEMA_IN_USE".to_owned()));
     assert!(used.message().contains("order"), "{used}");
     let request = DeleteEventTypeRequest { name: "order".to_owned(), ..Default::default() };
     answer(caller.event_types.clone().delete_event_type(request)).await.unwrap();

@@ -362,7 +362,7 @@ async fn rotation_returns_the_new_secret_once_and_keeps_the_old_one_temporarily(
     let repeat = answer(client.rotate_sink_secret(request.clone())).await.unwrap().sink.unwrap();
     assert_eq!(repeat, rotated, "a repeat makes no other secret, though its etag is of the past");
     let stale = RotateSinkSecretRequest { request_id: String::new(), ..request.clone() };
-    assert_eq!(told(&answer(client.rotate_sink_secret(stale)).await.unwrap_err()).1, "ETAG_MISMATCH");
+    assert_eq!(summary(&answer(client.rotate_sink_secret(stale)).await.unwrap_err()).1, "ETAG_MISMATCH");
 
     let described = Sink { id: created.id.clone(), description: "new".to_owned(), ..Sink::default() };
     let described = UpdateSinkRequest { sink: Some(described), update_mask: None };
@@ -397,7 +397,7 @@ async fn test_sink_reports_whether_the_receiver_accepts_events() {
     let why = Failure::new(Failure::HTTP_STATUS, "Service Unavailable").with_status(503);
     receiver.fail_next(1, Outcome::Retry { after: None, why });
     let failed = answer(client.test_sink(TestSinkRequest { id })).await.unwrap_err();
-    assert_eq!(told(&failed).1, "SINK_TEST_FAILED");
+    assert_eq!(summary(&failed).1, "SINK_TEST_FAILED");
     assert!(failed.message().contains("http_status 503: Service Unavailable"), "{failed}");
     assert_eq!(receiver.attempts().started, 2, "nothing is tried again");
 }

@@ -43,7 +43,7 @@ async fn deleted_subscription_keeps_its_stats() {
     let other = node.caller("other").await;
     let mut foreign = other.subscriptions.clone();
     let refused = answer(foreign.get_subscription_stats(GetSubscriptionStatsRequest { id })).await;
-    assert_eq!(told(&refused.unwrap_err()), (Code::NotFound, "SUBSCRIPTION_UNKNOWN".to_owned()));
+    assert_eq!(summary(&refused.unwrap_err()), (Code::NotFound, "SUBSCRIPTION_UNKNOWN".to_owned()));
     assert_eq!(list(&other, 0, "").await.stats, []);
 }
 

@@ -81,16 +81,16 @@ async fn a_subscription_delivers_pauses_resumes_and_ends() {
     )
     .await
     .unwrap_err();
-    assert_eq!(told(&used), (Code::FailedPrecondition, "SINK_IN_USE".to_owned()));
+    assert_eq!(summary(&used), (Code::FailedPrecondition, "SINK_IN_USE".to_owned()));
     let request = DeleteEventTypeRequest { name: "paid".to_owned(), ..Default::default() };
     let used = answer(caller.event_types.clone().delete_event_type(request)).await.unwrap_err();
-    assert_eq!(told(&used).1, "EVENT_TYPE_IN_USE");
+    assert_eq!(summary(&used).1, "EVENT_TYPE_IN_USE");
 
     answer(client.delete_subscription(DeleteSubscriptionRequest { id: id.clone(), ..Default::default() }))
         .await
         .unwrap();
     let gone = answer(client.get_subscription(GetSubscriptionRequest { id: id.clone() })).await.unwrap_err();
-    assert_eq!(told(&gone), (Code::NotFound, "SUBSCRIPTION_UNKNOWN".to_owned()));
+    assert_eq!(summary(&gone), (Code::NotFound, "SUBSCRIPTION_UNKNOWN".to_owned()));
     answer(caller.sinks.clone().delete_sink(DeleteSinkRequest { id: sink.id, ..Default::default() }))
         .await
         .unwrap();
@@ -145,10 +145,10 @@ async fn seek_redelivers_events() {
         |events: &[fanfare_sinks::Delivery]| events.iter().map(|event| event.offset.0).collect::<Vec<_>>();
     assert_eq!(offsets(&node.network.sink(HOOK).delivered()), [0, 1, 0, 1]);
     let ahead = seek(at(0, 99)).await.unwrap_err();
-    assert_eq!(told(&ahead), (Code::OutOfRange, "OFFSET_AHEAD".to_owned()));
+    assert_eq!(summary(&ahead), (Code::OutOfRange, "OFFSET_AHEAD".to_owned()));
     let request = SeekSubscriptionRequest { id: id.clone(), ..Default::default() };
     let nowhere = answer(caller.subscriptions.clone().seek_subscription(request)).await.unwrap_err();
-    assert_eq!(told(&nowhere).1, "REQUEST_INVALID");
+    assert_eq!(summary(&nowhere).1, "REQUEST_INVALID");
 }
 
 #[tokio::test]
@@ -189,7 +189,7 @@ async fn subscription_cannot_start_at_missing_offset() {
     let sink = caller.sink(webhook(HOOK)).await.unwrap().id;
     for (start, reason) in [(at(0, 1), "OFFSET_AHEAD"), (at(1, 0), "REQUEST_INVALID")] {
         let status = create(&caller, wanted(&sink, &["paid"]), Some(start)).await.unwrap_err();
-        assert_eq!(told(&status).1, reason, "{status}");
+        assert_eq!(summary(&status).1, reason, "{status}");
     }
     create(&caller, wanted(&sink, &["paid"]), Some(at(0, 0)))
         .await
@@ -222,7 +222,7 @@ async fn an_update_replaces_types_and_sink() {
         answer(client.update_subscription(update(change.clone()))).await.unwrap().subscription.unwrap();
     assert_eq!((updated.sink_id.as_str(), updated.selectors[0].r#type.as_str()), (to.as_str(), "sent"));
     let stale = answer(client.update_subscription(update(change))).await.unwrap_err();
-    assert_eq!(told(&stale).1, "ETAG_MISMATCH");
+    assert_eq!(summary(&stale).1, "ETAG_MISMATCH");
     node.publish(&caller, "paid", "a").await;
     node.publish(&caller, "sent", "b").await;
     until(&caller, &created.id, |stats| (stats.matched, stats.delivered) == (1, 1)).await;
@@ -323,7 +323,7 @@ async fn stats_fail_if_a_partition_is_unavailable() {
     }
     assert!(answers[0].is_ok(), "{answers:?}");
     let refused = answers[1].as_ref().unwrap_err();
-    assert_eq!(told(refused), (Code::Unavailable, "NO_LEADER".to_owned()));
+    assert_eq!(summary(refused), (Code::Unavailable, "NO_LEADER".to_owned()));
     assert!(refused.message().contains("events/1"), "{refused}");
 }
 
@@ -386,7 +386,7 @@ async fn dead_letters_are_listed_with_their_event() {
     assert_ne!(first.dead_letters[0].id, second.dead_letters[0].id);
     let elsewhere =
         answer(client.list_dead_letters(list(&created.id, 1, first.next_page_token))).await.unwrap_err();
-    assert_eq!(told(&elsewhere).1, "PAGE_TOKEN_INVALID", "a token is valid only for the same arguments");
+    assert_eq!(summary(&elsewhere).1, "PAGE_TOKEN_INVALID", "a token is valid only for the same arguments");
     for (id, code) in [("", Code::InvalidArgument), ("0123", Code::NotFound)] {
         let status =
             answer(client.get_dead_letter(GetDeadLetterRequest { id: id.to_owned() })).await.unwrap_err();
@@ -412,7 +412,7 @@ async fn requests_that_need_a_damaged_partition_name_it() {
     let request = ListDeadLettersRequest::default();
     let listed = answer(caller.dead_letters.clone().list_dead_letters(request)).await.unwrap_err();
     for (refused, partition) in [(stats, events), (listed, letters)] {
-        assert_eq!(told(&refused), (Code::DataLoss, "PARTITION_DAMAGED".to_owned()), "{refused}");
+        assert_eq!(summary(&refused), (Code::DataLoss, "PARTITION_DAMAGED".to_owned()), "{refused}");
         let place = refused.get_details_error_info().unwrap().metadata;
         assert_eq!(place["partition"], partition.to_string());
         assert_eq!((place["first_offset"].as_str(), place["end_offset"].as_str()), ("0", "1"));
@@ -438,7 +438,7 @@ async fn request_id_makes_changes_idempotent() {
     let repeat = answer(client.create_subscription(request("a"))).await.unwrap().subscription.unwrap();
     assert_eq!(first, repeat);
     let other = answer(client.create_subscription(request("b"))).await.unwrap_err();
-    assert_eq!(told(&other), (Code::AlreadyExists, "REQUEST_ID_REUSED".to_owned()));
+    assert_eq!(summary(&other), (Code::AlreadyExists, "REQUEST_ID_REUSED".to_owned()));
     assert_eq!(field(&other), "request_id");
     let listed = answer(client.list_subscriptions(ListSubscriptionsRequest::default())).await.unwrap();
     assert_eq!(listed.subscriptions, std::slice::from_ref(&first));
@@ -456,10 +456,10 @@ async fn request_id_makes_changes_idempotent() {
         answer(client.pause_subscription(pause(&first.etag, "p"))).await.unwrap().subscription.unwrap();
     assert!(paused.paused && !repeat.paused, "a late retry does not pause again");
     let stale = answer(client.pause_subscription(pause(&first.etag, ""))).await.unwrap_err();
-    assert_eq!(told(&stale).1, "ETAG_MISMATCH");
+    assert_eq!(summary(&stale).1, "ETAG_MISMATCH");
     let delete = |etag: &str| DeleteSubscriptionRequest { id: first.id.clone(), etag: etag.to_owned() };
     assert_eq!(
-        told(&answer(client.delete_subscription(delete(&first.etag))).await.unwrap_err()).1,
+        summary(&answer(client.delete_subscription(delete(&first.etag))).await.unwrap_err()).1,
         "ETAG_MISMATCH"
     );
     answer(client.delete_subscription(delete(&repeat.etag))).await.unwrap();

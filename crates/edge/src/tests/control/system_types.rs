@@ -47,7 +47,7 @@ async fn system_type_is_shared_and_only_operator_can_change_it() {
     create(&operator, paid).await.unwrap();
 
     let later = node.caller("later").await;
-    assert_eq!(told(&publish(&node, &later).await.unwrap_err()).1, "SCHEMA_VIOLATION");
+    assert_eq!(summary(&publish(&node, &later).await.unwrap_err()).1, "SCHEMA_VIOLATION");
     publish(&node, &earlier).await.expect("the account's own type has no schema");
     for other in [&admin, &later] {
         assert_eq!(delete(other).await.unwrap_err().code(), Code::PermissionDenied);

@@ -7,11 +7,11 @@ async fn control_calls_without_valid_key_are_unauthenticated() {
     let node = Node::new().await;
     let mut client = EventTypeServiceClient::new(node.channel.clone());
     let status = answer(client.list_event_types(ListEventTypesRequest::default())).await.unwrap_err();
-    assert_eq!(told(&status), (Code::Unauthenticated, "KEY_MISSING".to_owned()));
+    assert_eq!(summary(&status), (Code::Unauthenticated, "KEY_MISSING".to_owned()));
     let bearer = Bearer("nonsense".to_owned());
     let mut client = DeadLetterServiceClient::with_interceptor(node.channel.clone(), bearer);
     let status = answer(client.list_dead_letters(ListDeadLettersRequest::default())).await.unwrap_err();
-    assert_eq!(told(&status), (Code::Unauthenticated, "KEY_INVALID".to_owned()));
+    assert_eq!(summary(&status), (Code::Unauthenticated, "KEY_INVALID".to_owned()));
 }
 
 #[tokio::test]
@@ -113,7 +113,7 @@ async fn changes_beyond_rate_limit_are_rejected_with_retry_delay() {
     }
     let request = DeleteEventTypeRequest { name: "one".to_owned(), ..Default::default() };
     let refused = answer(busy.event_types.clone().delete_event_type(request)).await.unwrap_err();
-    assert_eq!(told(&refused), (Code::ResourceExhausted, "OVERLOADED".to_owned()));
+    assert_eq!(summary(&refused), (Code::ResourceExhausted, "OVERLOADED".to_owned()));
     let retry = refused.get_details_retry_info().and_then(|info| info.retry_delay).expect("a retry delay");
     assert!(!retry.is_zero() && retry <= Duration::from_secs(1), "{retry:?}");
     other.event_type("one").await;

@@ -20,7 +20,7 @@ use fanfare_model::{AccountId, Offset, PartitionId, ReplicaId, SinkId};
 use fanfare_raft::LeadershipError;
 
 use crate::{
-    AppendError, Appended, CodecError, CommandError, LeaseMethod, RecordBatch, Refusal, SinkLease,
+    AppendError, Appended, CodecError, CommandError, LeaseMethod, RecordBatch, Rejection, SinkLease,
     format::entry::{BuiltEntry, Entry, EntryBuilder},
     state::command::Command,
 };
@@ -199,14 +199,14 @@ fn read_repeated(fields: &mut Reader<'_>) -> Result<Vec<(u32, Offset)>, Malforme
     fields.list(12, |fields| Ok((fields.u32()?, Offset(fields.u64()?))))
 }
 
-const REFUSALS: [Refusal; 7] = [
-    Refusal::Epoch,
-    Refusal::Term,
-    Refusal::Unsettled,
-    Refusal::Accounting,
-    Refusal::Position,
-    Refusal::Filter,
-    Refusal::Redrive,
+const REFUSALS: [Rejection; 7] = [
+    Rejection::Epoch,
+    Rejection::Term,
+    Rejection::Unsettled,
+    Rejection::Accounting,
+    Rejection::Position,
+    Rejection::Filter,
+    Rejection::Redrive,
 ];
 
 pub(super) fn encode_command_outcome(outcome: &Result<(), CommandError>) -> Vec<u8> {

@@ -296,7 +296,7 @@ async fn lost_leadership_makes_inflight_appends_unknown_and_forgets_their_ids() 
         }
     });
     let new = new.await.expect("the others elect a leader");
-    network.mend();
+    network.heal();
     first.settle().await;
     for pending in lost {
         let outcome = pending.outcome();
@@ -385,7 +385,7 @@ async fn new_term_predicts_offsets_from_the_watermark_it_begins_at() {
     });
     let leader = if new.await.expect("the others elect a leader") == 2 { &mut second } else { &mut third };
     assert_eq!(leader.commit(None, &["b", "c", "d"]).await.unwrap(), committed_at(1));
-    network.mend();
+    network.heal();
     first.settle().await;
     assert!(matches!(lost.outcome(), Err(AppendError::Unknown { .. })));
     leader.group.transfer_leadership(ReplicaId(1)).await.unwrap();

@@ -25,7 +25,7 @@ fn cursor(number: u8, matched: u64, delivered: u64, record: Option<RecordChange>
     }
 }
 
-fn refusal(result: Result<impl std::fmt::Debug, CommandError>) -> Refusal {
+fn refusal(result: Result<impl std::fmt::Debug, CommandError>) -> Rejection {
     match result {
         Err(CommandError::Refused(refusal)) => refusal,
         other => panic!("expected a rejection, got {other:?}"),
@@ -82,9 +82,9 @@ async fn advance_of_another_term_or_with_wrong_numbers_changes_nothing() {
     assert!(node.term() > old, "a restart begins a term");
     let stale = node.partition.advance(old, Advance { frontier: Offset(2), cursors: vec![] }).await;
     assert!(matches!(stale, Err(CommandError::NotLeader { .. })), "{stale:?}");
-    assert_eq!(refusal(node.advance(3, vec![]).await), Refusal::Position);
-    assert_eq!(refusal(node.advance(2, vec![cursor(1, 2, 1, None)]).await), Refusal::Accounting);
-    assert_eq!(refusal(node.advance(2, vec![cursor(2, 0, 0, None)]).await), Refusal::Epoch);
+    assert_eq!(refusal(node.advance(3, vec![]).await), Rejection::Position);
+    assert_eq!(refusal(node.advance(2, vec![cursor(1, 2, 1, None)]).await), Rejection::Accounting);
+    assert_eq!(refusal(node.advance(2, vec![cursor(2, 0, 0, None)]).await), Rejection::Epoch);
     assert_eq!(node.partition.delivery_state().frontier, Offset(0));
     node.advance(2, vec![cursor(1, 2, 2, None)]).await.unwrap();
 }
@@ -189,9 +189,9 @@ async fn trim_waits_for_unsettled_events_and_survives_a_crash() {
     node.pass(60_001);
     let target = node.partition.decide_trim(None).expect("whole segments are old");
     assert!(target > Offset(20) && target < Offset(40), "{target}");
-    assert_eq!(refusal(node.partition.trim(node.term(), target).await), Refusal::Unsettled);
+    assert_eq!(refusal(node.partition.trim(node.term(), target).await), Rejection::Unsettled);
     node.advance(40, vec![cursor(1, 40, 40, None)]).await.unwrap();
-    assert_eq!(refusal(node.partition.trim(node.term(), Offset(41)).await), Refusal::Position);
+    assert_eq!(refusal(node.partition.trim(node.term(), Offset(41)).await), Rejection::Position);
     assert_eq!(node.partition.trim(node.term(), target).await.unwrap(), target);
     assert_eq!(node.partition.decide_trim(None), None);
     for _ in 0..2 {

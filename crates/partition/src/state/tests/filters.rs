@@ -66,7 +66,7 @@ fn identical_or_unused_filter_takes_no_slot() {
 fn too_many_or_oversized_filters_are_rejected() {
     let mut bench = Bench::new();
     let large = vec![b'x'; FILTER_BYTES_MAX + 1];
-    assert_eq!(bench.attach_filter(1, (1, 1), &large, Start::Next), Err(Refusal::Filter));
+    assert_eq!(bench.attach_filter(1, (1, 1), &large, Start::Next), Err(Rejection::Filter));
     assert_eq!(bench.state.attachment(subscription(1)), None);
     bench.attach_filter(1, (1, 1), &large[1..], Start::Next).unwrap();
     for revision in 2..=FILTERS_MAX as u64 {
@@ -76,8 +76,8 @@ fn too_many_or_oversized_filters_are_rejected() {
     bench.append(1);
     let before = bench.state.attachment(subscription(1)).unwrap();
     assert_eq!(before.filters.len(), FILTERS_MAX);
-    assert_eq!(bench.attach(1, 1, 99, Start::Next), Err(Refusal::Filter));
-    assert_eq!(bench.attach_filter(1, (1, 99), &large, Start::Next), Err(Refusal::Filter));
+    assert_eq!(bench.attach(1, 1, 99, Start::Next), Err(Rejection::Filter));
+    assert_eq!(bench.attach_filter(1, (1, 99), &large, Start::Next), Err(Rejection::Filter));
     assert_eq!(bench.state.attachment(subscription(1)), Some(before));
     bench.advance(1, vec![]).unwrap();
     bench.attach(1, 1, 99, Start::Next).unwrap();

@@ -103,7 +103,7 @@ impl Model {
         Self { choices: Choices(seed), frontier: 0, log_start: 0, end: 0, accounts }
     }
 
-    fn attach(&mut self, number: u8) -> (Command, Result<(), Refusal>) {
+    fn attach(&mut self, number: u8) -> (Command, Result<(), Rejection>) {
         let (choices, end) = (&mut self.choices, self.end);
         let epoch = choices.within(1, 4);
         let (start, from) = match choices.below(3) {
@@ -126,7 +126,7 @@ impl Model {
         };
         let account = &mut self.accounts[usize::from(number)];
         if account.epoch > epoch {
-            return (command, Err(Refusal::Epoch));
+            return (command, Err(Rejection::Epoch));
         }
         if !account.attached || account.epoch < epoch {
             account.cancel(Reason::Repointed);
@@ -141,12 +141,12 @@ impl Model {
         (command, Ok(()))
     }
 
-    fn detach(&mut self, number: u8) -> (Command, Result<(), Refusal>) {
+    fn detach(&mut self, number: u8) -> (Command, Result<(), Rejection>) {
         let epoch = self.choices.within(1, 4);
         let command = Command::Detach { subscription: subscription(number), epoch, reason: Reason::Deleted };
         let account = &mut self.accounts[usize::from(number)];
         if account.attached && account.epoch > epoch {
-            return (command, Err(Refusal::Epoch));
+            return (command, Err(Rejection::Epoch));
         }
         if account.attached {
             account.cancel(Reason::Deleted);
@@ -156,7 +156,7 @@ impl Model {
         (command, Ok(()))
     }
 
-    fn trim(&mut self) -> (Command, Result<(), Refusal>) {
+    fn trim(&mut self) -> (Command, Result<(), Rejection>) {
         let to = self.choices.within(self.log_start, self.end);
         let position = Position { term: TERM, leader: 1, index: 0 };
         let floors = self
@@ -165,7 +165,7 @@ impl Model {
             .filter(|account| account.attached)
             .map(|account| account.floor(self.frontier));
         let floor = floors.min().unwrap_or(u64::MAX);
-        let result = if to > self.log_start && floor < to { Err(Refusal::Unsettled) } else { Ok(()) };
+        let result = if to > self.log_start && floor < to { Err(Rejection::Unsettled) } else { Ok(()) };
         if result.is_ok() {
             self.log_start = to;
             self.frontier = self.frontier.max(to);
@@ -274,7 +274,7 @@ fn park(choices: &mut Choices, account: &mut Account, read_to: u64) -> Option<Re
     releasing(&released, record(read_to, &window, &changed))
 }
 
-fn refusal(reply: Reply) -> Result<(), Refusal> {
+fn refusal(reply: Reply) -> Result<(), Rejection> {
     match reply {
         Reply::Attached(result) => result.map(|_| ()),
         Reply::Detached(result) | Reply::Advanced(result) => result,
@@ -343,7 +343,7 @@ struct Trace {
 }
 
 /// Generates the next frame and, if the model can predict it, the expected result.
-fn next_frame(model: &mut Model, script: &mut Script, step: u8) -> (Frame, Option<Result<(), Refusal>>) {
+fn next_frame(model: &mut Model, script: &mut Script, step: u8) -> (Frame, Option<Result<(), Rejection>>) {
     let number = u8::try_from(model.choices.below(SUBSCRIPTIONS.into())).unwrap();
     let (command, expected) = match step {
         0..30 => {

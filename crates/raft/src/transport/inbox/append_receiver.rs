@@ -236,6 +236,6 @@ mod tests {
         let answer = stream.answers.next().await;
         stream.answer(answer).await;
         assert!(stream.unanswered.is_empty(), "nothing more is waited for");
-        assert_eq!(*sent.0.lock(), [MessageKind::Refusal; 3]);
+        assert_eq!(*sent.0.lock(), [MessageKind::Rejection; 3]);
     }
 }

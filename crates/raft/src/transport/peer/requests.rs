@@ -86,7 +86,7 @@ impl Requests {
         let body = rpc::joined(&message.body);
         let outcome = match message.kind {
             MessageKind::Answer => Ok(body),
-            MessageKind::Refusal | MessageKind::Request => {
+            MessageKind::Rejection | MessageKind::Request => {
                 Err(PeerError::Refused { reason: String::from_utf8_lossy(&body).into_owned() })
             }
         };

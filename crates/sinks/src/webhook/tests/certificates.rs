@@ -63,7 +63,7 @@ async fn receiver(
         .with_client_cert_verifier(clients)
         .with_single_cert(vec![certificate.certificate.der().clone()], key.into())
         .unwrap();
-    Receiver::start_behind(Some(TlsAcceptor::from(Arc::new(server))), |_| answer_with(200, "")).await
+    Receiver::start_behind(Some(TlsAcceptor::from(Arc::new(server))), |_| response_with(200, "")).await
 }
 
 fn trusting(authority: &Authority, receiver: &Receiver) -> WebhookSink {

@@ -31,7 +31,7 @@ async fn sink_connects_through_the_proxy_to_an_address_that_was_checked() {
 
 #[tokio::test]
 async fn proxy_that_resolves_names_gets_them_and_no_forbidden_address() {
-    let receiver = Receiver::start(|_| answer_with(500, "secret of the network")).await;
+    let receiver = Receiver::start(|_| response_with(500, "secret of the network")).await;
     let proxy = Proxy::answering("HTTP/1.1 200 OK").await;
     let resolving = EgressProxy::new(&proxy.url()).unwrap().resolving_names();
     let policy = EgressPolicy { allow_http: true, proxy: Some(resolving), ..EgressPolicy::default() };

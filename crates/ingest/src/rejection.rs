@@ -6,7 +6,7 @@ use fanfare_partition::AppendError;
 
 /// The reason why an event was not committed. The messages are returned to the producer.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum Rejection {
     #[error("{field} {problem}")]
     Invalid { field: String, problem: String },
     #[error(
@@ -45,7 +45,7 @@ pub enum Refusal {
     Append(AppendError),
 }
 
-impl Refusal {
+impl Rejection {
     pub(crate) const CONFLICT: &str = "conflict";
 
     /// Returns the reason's label for metrics.
@@ -99,7 +99,7 @@ impl Refusal {
     }
 }
 
-impl From<AppendError> for Refusal {
+impl From<AppendError> for Rejection {
     fn from(error: AppendError) -> Self {
         match error {
             AppendError::EarlierFailed { .. } => Self::Behind,
