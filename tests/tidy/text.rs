@@ -175,7 +175,7 @@ fn files_do_not_refer_to_the_development_environment() {
 #[test]
 fn relative_links_in_documents_resolve() {
     let mut broken = Vec::new();
-    let documents = ["README.md", "crates/README.md", "crates/DECISIONS.md"];
+    let documents = ["README.md", "crates/README.md", "docs/design/README.md"];
     for document in documents {
         let path = root().join(document);
         let text = std::fs::read_to_string(&path).expect("the document should be readable");
