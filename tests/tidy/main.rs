@@ -3,5 +3,6 @@
 mod chart;
 mod cycles;
 mod dependencies;
+mod links;
 mod source;
 mod text;

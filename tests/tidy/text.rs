@@ -1,6 +1,6 @@
 //! Text-based checks: banned patterns, determinism, sleeps in tests, and documentation.
 
-use crate::source::{Source, files, root, sources};
+use crate::source::{Source, files, sources};
 
 struct Rule {
     advice: &'static str,
@@ -170,21 +170,4 @@ fn files_do_not_refer_to_the_development_environment() {
         }
     }
     assert!(violations.is_empty(), "{}", violations.join("\n"));
-}
-
-#[test]
-fn relative_links_in_documents_resolve() {
-    let mut broken = Vec::new();
-    let documents = ["README.md", "crates/README.md", "docs/design/README.md"];
-    for document in documents {
-        let path = root().join(document);
-        let text = std::fs::read_to_string(&path).expect("the document should be readable");
-        let targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-        for target in targets.filter(|target| !target.starts_with("http")) {
-            if !path.parent().expect("the document should have a parent directory").join(target).exists() {
-                broken.push(format!("{document}: broken link to {target}"));
-            }
-        }
-    }
-    assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
