@@ -13,8 +13,8 @@ use fanfare_tests::{
     node::Node,
 };
 
-const DOCUMENTATION: &str = include_str!("../../docs/metrics.md");
-/// Metrics that have samples only in a cluster or with TLS.
+const DOCUMENTATION: &str = include_str!("../../docs/reference/metrics.md");
+/// Metrics that have samples only on a node with peers, or with TLS.
 const WITHOUT_SAMPLES: [&str; 2] =
     ["fanfare_raft_peer_up", "fanfare_tls_certificate_not_after_timestamp_seconds"];
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -130,7 +130,7 @@ async fn metrics_match_documentation_and_track_events() -> anyhow::Result<()> {
         let labels = documented().remove(metric).context("a documented metric")?.labels;
         shapes.get_mut(metric).context("a scraped metric")?.labels = labels;
     }
-    assert_eq!(shapes, documented(), "the scraped metrics should match docs/metrics.md");
+    assert_eq!(shapes, documented(), "scraped, and documented in docs/reference/metrics.md");
     for (name, Shape { kind, .. }) in &after.shapes {
         let has_samples = after.samples.keys().any(|series| series.starts_with(name));
         ensure!(has_samples != WITHOUT_SAMPLES.contains(&name.as_str()), "samples of {name}, a {kind}");

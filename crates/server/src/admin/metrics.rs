@@ -1,4 +1,5 @@
-//! The node's metrics, collected from its components on each scrape. `docs/metrics.md` describes every metric.
+//! The metrics of a node, read from its parts when a scrape asks. Every name, with its labels and meaning, stands in
+//! `docs/reference/metrics.md`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
