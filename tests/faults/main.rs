@@ -6,7 +6,7 @@
 //! - `FANFARE_FAULTS_ONLY=power,cut` selects the faults whose names contain one of the words.
 //! - `FANFARE_FAULTS_SEED` repeats an earlier random selection.
 //!
-//! Each run appends to a record for the current commit and prints the totals of all its runs. See docs/faults.md.
+//! Each run appends to a record for the current commit and prints the totals of all its runs. See docs/project/fault-testing.md.
 
 mod cluster;
 mod cuts;
