@@ -56,7 +56,8 @@ class Canaries(socketserver.ThreadingTCPServer):
 class Forgery(unittest.TestCase):
     def setUp(self):
         has_own_mounts = os.readlink("/proc/self/ns/mnt") != os.readlink(f"/proc/{os.getppid()}/ns/mnt")
-        is_offline = not subprocess.check_output(["ip", "link", "show", "up"])
+        links = json.loads(subprocess.check_output(["ip", "-json", "link", "show", "up"]))
+        is_offline = all(link.get("ifname", "lo") == "lo" for link in links)
         assert has_own_mounts and is_offline, "this test connects to arbitrary addresses: run it under `unshare --net --mount`"
         self.names = pathlib.Path(self.enterContext(tempfile.NamedTemporaryFile()).name)
         private = "".join(f"{address} n{int(address)}.test\n" for address in ADDRESSES)

@@ -147,7 +147,10 @@ class Cluster(Node):
             eventually(lambda: "ready" in (self.folder / f"log-{number}").read_text())
 
     def is_led_by(self, number):
-        cluster = self.fanfare("cluster", "status")
+        status = self.run("cluster", "status")
+        if status.returncode != 0:  # The command fails during the election.
+            return False
+        cluster = json.loads(status.stdout)
         leads_catalog = any(node["id"] == number and node["leadsCatalog"] for node in cluster["nodes"])
         return leads_catalog and all(partition["leaderId"] == number for partition in cluster["partitions"])
 
