@@ -11,7 +11,7 @@ touch "$2/data/.keep"
 folder=$2/root
 mkdir -p "$folder/usr/bin" "$folder/etc/ssl/certs"
 cp "$binary" "$folder/usr/bin/fanfare"
-strip --strip-debug "$folder/usr/bin/fanfare"
+strip "$folder/usr/bin/fanfare"
 # Copy the loader and shared libraries to their original paths, plus those that name resolution loads at run time.
 libraries=$(ldd "$binary" | grep -o '/[^ ]*')
 for library in $libraries $(dirname "$(echo "$libraries" | grep 'libc\.so')")/libnss_dns.so.2 \

@@ -59,7 +59,7 @@ const FEW_FILES: [(&str, &str); 7] = [
     ("FANFARE_ACTIVITY__ATTEMPT_RETENTION_BYTES", "64MiB"),
     ("FANFARE_ACTIVITY__RETENTION_BYTES", "64MiB"),
 ];
-/// Roughly the sum of the default memory limits.
+/// The most memory that the node may use while it is under attack.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
 /// The number of connections that the attacker uses.
 const CONNECTIONS: usize = 8;
