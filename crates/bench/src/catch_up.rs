@@ -1,4 +1,5 @@
-//! `fanfare bench catch-up`: what live subscriptions feel while another one of their account works off a backlog.
+//! `fanfare bench catch-up`: measures the latency of live subscriptions while another subscription in the same account
+//! catches up on a backlog.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +20,7 @@ use crate::{
 };
 
 const EVENTS_MAX: u64 = 20_000_000;
-/// A node probes a sink that is down this often at least, unless it is configured otherwise.
+/// The longest time to wait for the node to probe a sink that is down. Assumes the default configuration.
 const PROBE_MAX: Duration = Duration::from_secs(40);
 const WARMUP: Duration = Duration::from_secs(2);
 
@@ -55,11 +56,11 @@ pub struct BenchCatchUpArguments {
     patience_seconds: u32,
 }
 
-/// Figures of a run.
+/// The measurements of a run.
 struct CatchUpMeasures {
     baseline: Latencies,
     during: Latencies,
-    /// From the first delivery of the backlog to the last.
+    /// The time from the backlog's first delivery to its last.
     caught_up_in: Duration,
     live: (LoadResult, Balance),
     backlog: (LoadResult, Balance),
@@ -150,8 +151,8 @@ impl BenchCatchUpArguments {
     }
 }
 
-/// Lets the backlog through and waits until it is. How long that took after its first delivery; what was recorded of
-/// the others before that is forgotten.
+/// Releases the backlog and waits for it to be delivered. Returns the time since its first delivery. Latencies that
+/// `others` recorded before that delivery are discarded.
 async fn let_go(
     backlog: &DeliveryRun,
     arguments: &BenchCatchUpArguments,

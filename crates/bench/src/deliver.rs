@@ -1,4 +1,4 @@
-//! `fanfare bench deliver`: how fast a node delivers events, and whether all of them arrive.
+//! `fanfare bench deliver`: measures delivery throughput and latency, and checks that every event arrives.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{
     payload, with_progress,
 };
 
-/// The account of a run takes 10 bytes per event.
+/// Limits memory use, because the ledger needs 10 bytes per event.
 const EVENTS_MAX: u64 = 20_000_000;
 const FLOOD_EVENTS: u64 = 100_000;
 
@@ -81,7 +81,7 @@ impl BenchDeliverArguments {
     }
 }
 
-/// Figures of a run.
+/// The measurements of a run.
 struct DeliverMeasures {
     published: LoadResult,
     ledger: Arc<DeliveryLedger>,
@@ -106,7 +106,7 @@ async fn measure(
         let message = format!("the run would publish {events} events, but the limit is {EVENTS_MAX}");
         return Err(Error::usage(message, "lower --rate, --seconds or --count"));
     }
-    // A type of its own keeps the events of other runs away from the receiver.
+    // Use a unique event type, so that the receiver gets no events from other runs.
     let event_type = format!("dev.fanfare.bench.r{:08x}", rand::rng().random::<u32>());
     let pool = EventPool::generate(&[&event_type], arguments.keys, arguments.size_bytes, &mut rand::rng());
     let delivery_run = DeliveryRun::start(pool, &load, arguments.failing_keys()).await?;

@@ -1,4 +1,4 @@
-//! Events of one kind, the receiver that takes them, and the account of what became of each.
+//! Combines an event pool, the receiver that its events are delivered to, and the ledger that tracks them.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -23,7 +23,8 @@ pub(crate) struct DeliveryRun {
 }
 
 impl DeliveryRun {
-    /// Takes the events of `pool`, no more than `load` has, but those of the first `failing_keys` keys.
+    /// Starts a receiver for the events in `pool`, with a ledger sized for `load`. The receiver rejects events that
+    /// have one of the first `failing_keys` keys.
     pub(crate) async fn start(pool: EventPool, load: &Load, failing_keys: usize) -> Result<Self, Error> {
         let (pool, signals) = (Arc::new(pool), Signals::new());
         let events = load.requests() * u64::from(load.batch);
@@ -36,12 +37,12 @@ impl DeliveryRun {
         Ok(Self { pool, ledger, signals, account, receiver })
     }
 
-    /// Whether the receiver is rejecting every request.
+    /// Sets whether the receiver rejects every request.
     pub(crate) fn refuse(&self, refuses: bool) {
         self.account.refuses.store(refuses, Ordering::Release);
     }
 
-    /// The number of requests that were rejected because of their keys.
+    /// Returns the number of requests that were rejected because they contained a failing key.
     pub(crate) fn failed_requests(&self) -> u64 {
         self.account.failed_requests.load(Ordering::Acquire)
     }

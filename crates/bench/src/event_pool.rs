@@ -1,5 +1,5 @@
-//! Events encoded before the run, so that the load generator costs little: sending one copies its bytes and
-//! writes a fresh id into them.
+//! Events that are encoded before the run, to keep the load generator's CPU use low. Sending an event only copies its
+//! bytes and adds a new ID.
 
 use bytes::BufMut;
 use fanfare_proto::v1;
@@ -16,29 +16,29 @@ use std::sync::Arc;
 use crate::payload;
 use fanfare_client::EventBuilder;
 
-/// Source of every event of the load generator.
+/// The `source` attribute of all generated events.
 pub(crate) const SOURCE: &str = "/fanfare/bench";
 const ID_LENGTH: u8 = 32;
 const HEX: &[u8; 16] = b"0123456789abcdef";
-/// tonic's own default of 8 KiB grows step by step under batches of 100 KiB.
+/// The codec buffer size. With tonic's default of 8 KiB, a 100 KiB batch would cause repeated reallocation.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Field 1 (`id`) and field 3 (`events`) as length-delimited keys; field 1 (`sequence`) and 2 (`resume`) as varints.
+/// Protobuf field keys. `id` (1) and `events` (3) are length-delimited; `sequence` (1) and `resume` (2) are varints.
 const ID_KEY: u8 = 1 << 3 | 2;
 const EVENTS_KEY: u8 = 3 << 3 | 2;
 const SEQUENCE_KEY: u8 = 1 << 3;
 const RESUME_KEY: u8 = 2 << 3;
 
-/// Events, one per key. Their ids are 16 hex digits of the run and 16 of a number.
+/// One pre-encoded event per key. An event ID is 16 hex digits for the run, followed by 16 for the event number.
 #[derive(Debug)]
 pub(crate) struct EventPool {
-    /// Encoded, but for the id, which comes first.
+    /// The encoded events without their first field, the ID.
     tails: Vec<Box<[u8]>>,
     run: u64,
 }
 
 impl EventPool {
-    /// The keys' events are of the types in turn.
+    /// Generates one event per key, assigning `types` round-robin.
     pub(crate) fn generate(types: &[&str], keys: u32, size_bytes: u32, rng: &mut impl Rng) -> Self {
         let types = types.iter().cycle();
         let tails = (0..keys).zip(types).map(|(key, event_type)| {
@@ -51,13 +51,13 @@ impl EventPool {
         Self { tails: tails.collect(), run: rng.random() }
     }
 
-    /// The id of event `number` of this run.
+    /// Returns the ID of event `number` in this run.
     #[cfg(test)]
     pub(crate) fn id(&self, number: u64) -> String {
-        String::from_utf8(self.id_bytes(number).to_vec()).expect("hex digits are text")
+        String::from_utf8(self.id_bytes(number).to_vec()).expect("hex digits are valid UTF-8")
     }
 
-    /// The number of the event with this id; none if it is of another run.
+    /// Returns the number of the event with this ID, or `None` if the event is not from this run.
     pub(crate) fn number(&self, id: &str) -> Option<u64> {
         if id.len() != usize::from(ID_LENGTH) || !id.is_ascii() {
             return None;
@@ -75,9 +75,9 @@ impl EventPool {
         id
     }
 
-    /// The key of event `number`, below the number of keys.
+    /// Returns the index of the key that event `number` uses.
     pub(crate) fn key(&self, number: u64) -> usize {
-        // A fixed shuffle: neighbours in time have unrelated keys.
+        // Hash the number, so that consecutive events have unrelated keys.
         let spread = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         usize::try_from(spread).unwrap_or_default() % self.tails.len()
     }
@@ -94,7 +94,7 @@ fn hex(value: u64, digits: &mut [u8]) {
     }
 }
 
-/// A `PublishStreamRequest` of `count` events from number `first` on.
+/// A `PublishStreamRequest` with `count` events, numbered from `first`.
 #[derive(Debug)]
 pub(crate) struct Batch {
     pub(crate) pool: Arc<EventPool>,
@@ -124,7 +124,7 @@ impl Batch {
     }
 }
 
-/// Encodes [`Batch`]es; on the wire they are `PublishStreamRequest`s.
+/// A codec that encodes each [`Batch`] as a `PublishStreamRequest`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BatchCodec;
 
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_is_a_publish_stream_request_on_the_wire() {
+    fn batch_decodes_as_a_publish_stream_request() {
         let pool = Arc::new(EventPool::generate(&["t"], 100, 1024, &mut StdRng::seed_from_u64(1)));
         for (sequence, resume, first, count) in
             [(0, false, 0, 1), (300, true, 5, 100), (1, false, u64::MAX / 2, 9)]
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_of_another_run_are_told_apart_and_keys_are_spread() {
+    fn foreign_ids_are_ignored_and_all_keys_are_used() {
         let mut rng = StdRng::seed_from_u64(1);
         let (pool, other) =
             (EventPool::generate(&["t"], 50, 640, &mut rng), EventPool::generate(&["t"], 1, 640, &mut rng));

@@ -1,4 +1,4 @@
-//! Catalog objects of a run: created before the run, removed after it. Objects that existed before stay.
+//! Creates the resources that a run needs and deletes them afterwards. Resources that already existed are kept.
 
 use fanfare_client::{Client, Options};
 use fanfare_proto::v1::{self, sink::Kind};
@@ -6,7 +6,7 @@ use tonic::{Code, Status};
 
 use crate::{Error, payload, say};
 
-/// Things a run created, in the order of creation.
+/// The resources that a run created, in creation order.
 #[derive(Debug)]
 pub(crate) struct Fixture {
     client: Client,
@@ -57,12 +57,12 @@ impl Fixture {
         client.with_key(&created.secret).map_err(|_| Error::incomplete(attempted))
     }
 
-    /// Leaves everything in place that was created so far.
+    /// Excludes the resources created so far from cleanup.
     pub(crate) fn leave(&mut self) {
         self.created.clear();
     }
 
-    /// The payload's schema.
+    /// Creates the payload schema, unless a schema with this ID already exists.
     pub(crate) async fn schema(&mut self, id: &str) -> Result<(), Error> {
         let schema = v1::Schema {
             id: id.to_owned(),
@@ -132,7 +132,7 @@ impl Fixture {
         Ok(id)
     }
 
-    /// Removes what was created, newest first; says what could not be removed.
+    /// Deletes the created resources, newest first. Failures are reported on stderr.
     pub(crate) async fn remove(self) {
         for created in self.created.into_iter().rev() {
             let removed = remove(&self.client, &created).await;
@@ -152,7 +152,7 @@ impl Fixture {
     }
 }
 
-/// The end of a run that Ctrl-C ended.
+/// Returns the error for a run that was interrupted with Ctrl-C.
 pub(crate) fn interrupted() -> Error {
     Error::failed("interrupted", "")
 }

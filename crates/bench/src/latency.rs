@@ -1,4 +1,4 @@
-//! Latencies of a run, and how they are shown.
+//! Records latencies and reports their percentiles.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::Report;
 
 const LONGEST_MICROS: u64 = 600_000_000;
 
-/// Latencies in microseconds, to three digits.
+/// A histogram of latencies in microseconds, accurate to three significant digits.
 #[derive(Clone, Debug)]
 pub(crate) struct Latencies(Histogram<u64>);
 
@@ -17,7 +17,7 @@ impl Latencies {
         Self(Histogram::new_with_bounds(1, LONGEST_MICROS, 3).expect("the bounds are valid"))
     }
 
-    /// Anything longer than ten minutes counts as ten minutes.
+    /// Records `times` samples of `latency`, capped at ten minutes.
     pub(crate) fn record(&mut self, latency: Duration, times: u64) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         self.0.saturating_record_n(micros.max(1), times);
@@ -27,7 +27,7 @@ impl Latencies {
         self.0.add(&other.0).expect("the bounds are the same");
     }
 
-    /// Milliseconds; None where nothing was measured.
+    /// Returns a quantile in milliseconds, or `None` if there are no samples.
     pub(crate) fn quantile_ms(&self, quantile: f64) -> Option<f64> {
         self.millis(self.0.value_at_quantile(quantile))
     }
@@ -36,7 +36,7 @@ impl Latencies {
         (!self.0.is_empty()).then_some(micros as f64 / 1000.0)
     }
 
-    /// Milliseconds at p50, p90, p99, p99.9 and the maximum; null where nothing was measured.
+    /// Returns p50, p90, p99, p99.9 and the maximum, in milliseconds. The values are null if there are no samples.
     pub(crate) fn fields(&self) -> Report {
         Report::new()
             .with("p50Ms", &self.quantile_ms(0.5))
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_those_of_what_was_recorded() {
+    fn percentiles_match_the_recorded_latencies() {
         let (mut low, mut high) = (Latencies::new(), Latencies::new());
         let fields = |latencies: &Latencies| -> Value { serde_json::to_value(latencies.fields()).unwrap() };
         assert_eq!(fields(&low)["p50Ms"], Value::Null);

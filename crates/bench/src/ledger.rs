@@ -1,6 +1,6 @@
 //! Tracks each event of a delivery run: when it was sent, whether it was rejected, and how often it arrived.
 //!
-//! Fixed in size at the start; producers and the receiver write it without locks.
+//! The ledger is allocated up front. Producers and the receiver update its per-event state without locks.
 
 use std::{
     sync::{
@@ -16,11 +16,11 @@ use crate::latency::Latencies;
 
 const NOT_SENT: u64 = u64::MAX;
 
-/// See the module.
+/// The delivery state of each event, indexed by event number.
 #[derive(Debug)]
 pub(crate) struct DeliveryLedger {
     epoch: Instant,
-    /// Nanoseconds after the epoch, by event number.
+    /// The time at which each event was sent, in nanoseconds since `epoch`.
     sent: Vec<AtomicU64>,
     seen: Vec<AtomicBool>,
     refused: Vec<AtomicBool>,
@@ -32,16 +32,16 @@ pub(crate) struct DeliveryLedger {
     progress: Notify,
 }
 
-/// Totals of a ledger at the end of a run.
+/// A ledger's totals at the end of a run.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Balance {
-    /// Different events that arrived.
+    /// The number of distinct events that arrived.
     pub(crate) arrived: u64,
-    /// Arrivals beyond the first of an event.
+    /// The number of arrivals of events that had already arrived.
     pub(crate) duplicates: u64,
-    /// Events that were acknowledged and did not arrive.
+    /// The number of events that were acknowledged but did not arrive.
     pub(crate) missing: u64,
-    /// From the first arrival to the last.
+    /// The time from the first arrival to the last.
     pub(crate) span: Duration,
 }
 
@@ -68,19 +68,20 @@ impl DeliveryLedger {
         }
     }
 
-    /// The publish was rejected or its outcome is unknown, so the event may or may not arrive.
+    /// Marks an event as not required to arrive, for example because its publish was rejected or has an unknown
+    /// outcome.
     pub(crate) fn refused(&self, event: u64) {
         if let Some(refused) = at_number(&self.refused, event) {
             refused.store(true, Ordering::Release);
         }
     }
 
-    /// Events that need not arrive.
+    /// Returns the number of events that are not required to arrive.
     pub(crate) fn refusals(&self) -> u64 {
         self.refused.iter().filter(|refused| refused.load(Ordering::Acquire)).count() as u64
     }
 
-    /// Takes note of an arrival; latency counts if it was sent at or after `measure_from`.
+    /// Records an arrival. Its latency is recorded only if the event was sent at or after `measure_from`.
     pub(crate) fn arrived(&self, event: u64, at: Instant, measure_from: Instant) {
         let (Some(seen), Some(sent)) = (at_number(&self.seen, event), at_number(&self.sent, event)) else {
             return;
@@ -99,7 +100,7 @@ impl DeliveryLedger {
         self.progress.notify_one();
     }
 
-    /// Waits until as many events arrived, or none has for `patience`.
+    /// Waits until `events` distinct events have arrived, or until no new event has arrived for `patience`.
     pub(crate) async fn wait_for(&self, events: u64, patience: Duration) {
         while self.arrived.load(Ordering::Acquire) < events {
             if tokio::time::timeout(patience, self.progress.notified()).await.is_err() {
@@ -112,12 +113,12 @@ impl DeliveryLedger {
         self.recorder().clone()
     }
 
-    /// Totals of the events recorded so far; recording continues with a fresh ledger.
+    /// Returns the latencies recorded so far and resets the histogram.
     pub(crate) fn take_latencies(&self) -> Latencies {
         std::mem::replace(&mut self.recorder(), Latencies::new())
     }
 
-    /// Different events that arrived so far.
+    /// Returns the number of distinct events that have arrived.
     pub(crate) fn arrivals(&self) -> u64 {
         self.arrived.load(Ordering::Acquire)
     }
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn waiting_ends_with_the_last_event_or_with_patience() {
+    async fn wait_ends_after_the_last_event_or_a_timeout() {
         let epoch = Instant::now();
         let ledger = DeliveryLedger::new(2, epoch);
         ledger.sent(0, epoch);

@@ -1,4 +1,4 @@
-//! Drives the producers of a run together and adds up what they measured.
+//! Runs the producers concurrently and sums their measurements.
 
 use std::{
     sync::{Arc, atomic::AtomicU64},
@@ -17,23 +17,23 @@ use crate::{
     producer::{Producer, ProducerPlan, Schedule, Tally},
 };
 
-/// Amount and rate of a load.
+/// The size and rate of a load.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
     /// Events per request.
     pub(crate) batch: u32,
-    /// Requests a producer of the closed loop may have unanswered.
+    /// The maximum number of in-flight requests per producer in a closed-loop run.
     pub(crate) in_flight: usize,
-    /// Events per second of all producers; without it the loop is closed.
+    /// The total rate of all producers, in events per second. `None` selects a closed-loop run.
     pub(crate) rate: Option<u32>,
     pub(crate) warmup: Duration,
     pub(crate) measured: Duration,
-    /// Most events of all producers.
+    /// The maximum number of events across all producers.
     pub(crate) events_max: u64,
 }
 
 impl Load {
-    /// The maximum number of requests in the run.
+    /// Returns the maximum number of requests in the run.
     pub(crate) fn requests(&self) -> u64 {
         let by_count = self.events_max / u64::from(self.batch);
         match self.rate {
@@ -54,9 +54,9 @@ impl Load {
 /// Signals between a load and its observers.
 #[derive(Clone, Debug)]
 pub(crate) struct Signals {
-    /// From when on it is measured, set when it begins.
+    /// The time at which the warm-up ends and measurement starts. Set when the load starts.
     pub(crate) started: watch::Sender<Option<Instant>>,
-    /// Ends it before its time.
+    /// Stops the load early.
     pub(crate) stop: CancellationToken,
 }
 
@@ -66,11 +66,11 @@ impl Signals {
     }
 }
 
-/// Figures of a load.
+/// The measurements of a load.
 #[derive(Debug)]
 pub(crate) struct LoadResult {
     pub(crate) tally: Tally,
-    /// The time that `tally.measured` was counted in.
+    /// The length of the period that `tally.measured` covers.
     pub(crate) span: Duration,
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn rounded(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }
 
-/// Runs one producer per client. The ledger, if given, holds as many events as the load sends.
+/// Runs one producer per client. If there is a `ledger`, it must be large enough for all events in the load.
 pub(crate) async fn drive(
     clients: &[Client],
     load: Load,

@@ -1,7 +1,7 @@
-//! The clock of an open-loop run: says how many requests are due.
+//! The clock of an open-loop run, which publishes the number of requests that are due.
 //!
-//! It blocks one of the runtime's threads for blocking work, because the runtime's timers are a millisecond
-//! coarse, which would count as latency.
+//! It runs on a blocking thread, because tokio's timers have a resolution of one millisecond and that error would be
+//! measured as latency.
 
 use std::{
     thread,
@@ -11,10 +11,10 @@ use std::{
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
-/// Requests due sooner than this after another are announced together.
+/// The minimum time between ticks. Requests that become due within one tick are released together.
 const TICK_MIN: Duration = Duration::from_micros(100);
 
-/// Due time of each request.
+/// The schedule that determines when each request is due.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timetable {
     pub(crate) started: Instant,
@@ -39,7 +39,7 @@ impl Timetable {
     }
 }
 
-/// Runs on `tasks` until every request is due or the receiver is dropped.
+/// Spawns the pacer on `tasks`. It runs until every request is due or all receivers are dropped.
 pub(crate) fn start(timetable: Timetable, tasks: &TaskTracker) -> watch::Receiver<u64> {
     let (announce, due) = watch::channel(0);
     tasks.spawn_blocking(move || {
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_due_agrees_with_when_it_is_due() {
+    fn due_by_is_consistent_with_due_at() {
         let timetable = Timetable { started: Instant::now(), requests_per_second: 250.0, requests: 1000 };
         assert_eq!(timetable.due_by(timetable.started), 1);
         for request in [0, 1, 7, 999] {
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_request_is_announced_and_not_before_its_time() {
+    async fn pacer_releases_all_requests_and_does_not_finish_early() {
         let timetable = Timetable { started: Instant::now(), requests_per_second: 2000.0, requests: 100 };
         let tasks = TaskTracker::new();
         let mut due = start(timetable, &tasks);

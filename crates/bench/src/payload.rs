@@ -1,12 +1,12 @@
-//! The payload of the load generator: an order of ten typed fields with random values, of a given size,
-//! and the JSON Schema it satisfies.
+//! Generates event payloads of a given size, and provides their JSON Schema. Each payload is an order with ten typed
+//! fields and random values.
 
 use jiff::Timestamp;
 use rand::{Rng, RngExt};
 
 /// The JSON Schema of every payload.
 pub const SCHEMA: &str = include_str!("payload.schema.json");
-/// The fields before the note fit into this.
+/// The smallest payload size that fits all fields other than `note`, which is padding.
 pub(crate) const SIZE_BYTES_MIN: u32 = 640;
 pub(crate) const SIZE_BYTES_MAX: u32 = 256 << 10;
 
@@ -20,7 +20,7 @@ const WORDS: &[u8] = b"abcdefghijklmnopqrstuvwxyz      ";
 /// 2001-09-09 to 2033-05-18.
 const UNIX_SECONDS: std::ops::Range<i64> = 1_000_000_000..2_000_000_000;
 
-/// One order as JSON, exactly `size_bytes` long.
+/// Returns a random order as JSON, exactly `size_bytes` long.
 pub(crate) fn order(size_bytes: usize, rng: &mut impl Rng) -> String {
     let mut json = format!(
         concat!(
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_payload_fits_the_schema_and_has_its_size() {
+    fn payloads_match_the_schema_and_the_requested_size() {
         let schema: Value = serde_json::from_str(SCHEMA).unwrap();
         let validator = jsonschema::options().should_validate_formats(true).build(&schema).unwrap();
         let mut rng = StdRng::seed_from_u64(7);
@@ -111,17 +111,17 @@ mod tests {
     }
 
     #[test]
-    fn the_schema_refuses_each_field_when_it_is_missing_or_of_another_type() {
+    fn schema_rejects_missing_and_null_fields() {
         let schema: Value = serde_json::from_str(SCHEMA).unwrap();
         let validator = jsonschema::options().should_validate_formats(true).build(&schema).unwrap();
         let payload: Value = serde_json::from_str(&order(1024, &mut StdRng::seed_from_u64(7))).unwrap();
         for field in payload.as_object().unwrap().keys() {
             let mut missing = payload.clone();
             missing.as_object_mut().unwrap().remove(field);
-            assert!(!validator.is_valid(&missing), "{field} may be missing");
+            assert!(!validator.is_valid(&missing), "the schema accepted a missing {field}");
             let mut null = payload.clone();
             null[field] = Value::Null;
-            assert!(!validator.is_valid(&null), "{field} may be null");
+            assert!(!validator.is_valid(&null), "the schema accepted a null {field}");
         }
     }
 }

@@ -1,7 +1,8 @@
-//! One producer of a run: a publish stream of its own, kept filled (closed loop) or fed by the clock (open loop).
+//! A producer with its own publish stream. It sends as fast as the node responds (closed loop) or on a fixed schedule
+//! (open loop).
 //!
-//! In the open loop latency counts from when a request was due, not from when it could be sent, so a slow
-//! node cannot hide its slowness by slowing the producer down.
+//! In an open loop, latency is measured from when a request was due rather than from when it was sent. This avoids
+//! coordinated omission, where a slow node delays the producer and the delay goes unmeasured.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -40,52 +41,52 @@ pub(crate) struct ProducerPlan {
     pub(crate) pool: Arc<EventPool>,
     /// Events per request.
     pub(crate) batch: u32,
-    /// Requests of all producers together.
+    /// The total number of requests across all producers.
     pub(crate) requests: u64,
-    /// Requests one producer may have unanswered.
+    /// The maximum number of in-flight requests per producer in a closed loop.
     pub(crate) in_flight: usize,
     /// Responses before this time are part of the warm-up.
     pub(crate) measure_from: Instant,
-    /// Nothing is sent after it.
+    /// The time at which producers stop sending.
     pub(crate) end: Instant,
-    /// NextRequest request of the closed loop.
+    /// The number of the next request in a closed loop.
     pub(crate) next_request: AtomicU64,
-    /// Nothing is sent after it either.
+    /// Stops the producers before `end`.
     pub(crate) stop: CancellationToken,
     /// Ledger of sent events, for runs that compare it with the events that arrive.
     pub(crate) ledger: Option<Arc<DeliveryLedger>>,
 }
 
-/// Times at which a producer sends.
+/// Determines when a producer sends.
 #[derive(Clone, Debug)]
 pub(crate) enum Schedule {
-    /// As soon as fewer than the allowed requests are unanswered.
+    /// Sends whenever the number of in-flight requests is below the limit.
     Closed,
-    /// At its due time; this producer sends every `step`th request from `next` on.
+    /// Sends each request when it is due. This producer sends every `step`th request, starting with `next`.
     Open { timetable: Timetable, due: watch::Receiver<u64>, next: u64, step: u64 },
 }
 
-/// Condition that a producer's next request waits for.
+/// The reason that a producer cannot send its next request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NextRequest {
-    /// Its time.
+    /// The request is not due yet.
     NotDue,
-    /// A response.
+    /// The stream cannot accept another request yet.
     NoRoom,
-    /// There is none: the run is over.
+    /// There are no more requests, or the run has ended.
     Nothing,
 }
 
-/// Figures of one producer.
+/// The measurements of one producer.
 #[derive(Debug)]
 pub(crate) struct Tally {
     pub(crate) latencies: Latencies,
-    /// Events committed while it was measured.
+    /// The number of events committed during the measurement period.
     pub(crate) measured: u64,
-    /// Events committed in all.
+    /// The total number of events committed, including the warm-up.
     pub(crate) committed: u64,
     pub(crate) duplicates: u64,
-    /// Events that were due and not sent before the end.
+    /// The number of events that were due but had not been sent when the run ended.
     pub(crate) unsent: u64,
     /// The number of rejected or lost events, by reason.
     pub(crate) errors: BTreeMap<String, u64>,
@@ -119,7 +120,7 @@ impl Tally {
     }
 }
 
-/// An open stream that has sent nothing.
+/// A publish stream, its in-flight requests and its measurements.
 #[derive(Debug)]
 pub(crate) struct Producer {
     client: Client,
@@ -134,9 +135,9 @@ pub(crate) struct Producer {
 struct ProducerStream {
     requests: mpsc::Sender<Batch>,
     responses: Streaming<v1::PublishStreamResponse>,
-    /// Events the node lets this stream have unanswered; one request until it has said so.
+    /// The maximum number of in-flight events. Until the node sends this window, only one request may be in flight.
     window_events: Option<u64>,
-    /// The node stops soon.
+    /// Set once the node has announced that it is shutting down.
     is_closing: bool,
 }
 
@@ -195,7 +196,7 @@ impl Producer {
                 Schedule::Open { due, .. } if next == NextRequest::NotDue => tokio::select! {
                     biased;
                     answer = answer(&mut self.stream.responses, limit), if !idle => Some(answer),
-                    // Cannot fail: the pacer goes only when everything is due.
+                    // The error can be ignored, because the pacer exits only after all requests are due.
                     _ = due.changed() => None,
                 },
                 _ => Some(answer(&mut self.stream.responses, limit).await),
@@ -355,7 +356,7 @@ impl Producer {
 }
 
 fn is_node_gone(status: &Status) -> bool {
-    // A cut connection shows as UNKNOWN or CANCELLED, depending on what noticed it first.
+    // A broken connection is reported as UNKNOWN or CANCELLED, depending on which layer detects it first.
     matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded)
 }
 

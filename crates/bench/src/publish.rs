@@ -1,4 +1,4 @@
-//! `fanfare bench publish`: how fast a node commits events.
+//! `fanfare bench publish`: measures publish throughput and commit latency.
 
 use std::{
     path::PathBuf,
@@ -125,7 +125,7 @@ async fn measure(
     with_progress((load.warmup + load.measured).as_secs(), || started.elapsed().as_secs(), driving).await
 }
 
-/// The keys of the accounts that publish; none is a node without keys.
+/// Returns the API key of each publishing account. An entry is `None` if no key is configured.
 async fn accounts(
     arguments: &BenchPublishArguments,
     options: &Options,
@@ -153,7 +153,7 @@ async fn accounts(
     Ok(keys)
 }
 
-/// One client per producer; the first ones are of different accounts.
+/// Returns one client per producer. Connections and accounts are assigned round-robin.
 async fn connect(
     arguments: &BenchPublishArguments,
     accounts: &[Option<String>],

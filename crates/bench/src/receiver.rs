@@ -23,10 +23,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{Error, event_pool::EventPool, ledger::DeliveryLedger, load::Signals};
 
-/// More than any batch of events that a sink sends.
+/// The request body limit, which is larger than any batch that a sink sends.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// Judges the body of each request.
+/// A handler that processes a request body and returns the response status.
 pub(crate) trait BodyHandler: Send + Sync + 'static {
     fn take(&self, body: &[u8]) -> StatusCode;
 }
@@ -38,11 +38,11 @@ pub(crate) struct ReceiverState {
     pub(crate) ledger: Arc<DeliveryLedger>,
     /// While this is set, every request is rejected.
     pub(crate) refuses: AtomicBool,
-    /// Events with the first keys are always rejected.
+    /// Requests are always rejected if they contain an event whose key index is below this number.
     pub(crate) failing_keys: usize,
     /// The number of requests that were rejected because of their keys.
     pub(crate) failed_requests: AtomicU64,
-    /// Set when the run begins: events sent before it warm up.
+    /// The end of the warm-up, set when the run starts. The latency of events sent before this time is not recorded.
     pub(crate) measure_from: watch::Receiver<Option<Instant>>,
 }
 
@@ -109,7 +109,7 @@ async fn accept(
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}
-                // The sender closes its connections when it likes.
+                // Ignore connection errors, because the sender may close a connection at any time.
                 _ = connection => {}
             }
         });
@@ -130,7 +130,7 @@ async fn receive(
 }
 
 impl ReceiverState {
-    /// Takes everything from the start.
+    /// Returns the state of a receiver that initially accepts all events except those with failing keys.
     pub(crate) fn open(
         pool: &Arc<EventPool>,
         ledger: &Arc<DeliveryLedger>,
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn single_events_and_batches_are_counted_and_strangers_are_not() {
+    fn receiver_counts_events_and_batches_but_ignores_unknown_ids() {
         let epoch = Instant::now();
         let pool = Arc::new(EventPool::generate(&["t"], 1, 640, &mut StdRng::seed_from_u64(1)));
         let ledger = Arc::new(DeliveryLedger::new(3, epoch));

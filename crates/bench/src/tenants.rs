@@ -1,4 +1,4 @@
-//! `fanfare bench tenants`: the cost of many accounts and many subscriptions.
+//! `fanfare bench tenants`: measures throughput with many accounts and subscriptions.
 
 use std::{
     collections::BTreeMap,
@@ -30,9 +30,9 @@ use crate::{
 
 const CALLS_MAX: usize = 16;
 const BATCH_EVENTS: u32 = 100;
-/// Wait for the next delivery before the others are called missing.
+/// How long to wait without progress before the run fails.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Pause between two looks at the matches of a subscription.
+/// The polling interval for a subscription's count of matched events.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Args, Clone, Copy, Debug)]
@@ -57,7 +57,8 @@ pub struct BenchTenantsArguments {
     keep: bool,
 }
 
-/// Arrivals of each event. The subscriptions of an account share a sink, so a duplicate can hide the loss of the same event.
+/// Counts the arrivals of each event. An account's subscriptions share a sink, so a duplicate delivery for one
+/// subscription can hide the loss of the same event for another.
 struct FanOutLedger {
     arrivals: Vec<AtomicU32>,
     matching: u32,
@@ -84,7 +85,7 @@ impl BodyHandler for DownSink {
     }
 }
 
-/// A batch is of one account and one type; the accounts take turns, then the types.
+/// A batch of events with the same account and type. Batches cycle through the accounts first, then the types.
 struct BenchBatch {
     account: usize,
     event_type: usize,
@@ -154,7 +155,7 @@ async fn measure(arguments: BenchTenantsArguments, fixture: &mut Fixture) -> Res
     Ok(figures.with("seconds", &rounded(seconds)))
 }
 
-/// Returns the ID of one subscription for each type.
+/// Creates an account's sink, event types and subscriptions. Returns the ID of one subscription for each type.
 async fn subscribe(
     tenant: Client,
     url: &str,
@@ -183,7 +184,8 @@ async fn publish(tenant: &Client, batch: BenchBatch) -> Result<(), Error> {
     stored.map_err(|status| Error::request("publish", &status))
 }
 
-/// Waits until a subscription of each type has counted its events. One entry of the log counts them for all of that type.
+/// Waits until one subscription for each type has matched all of its events. Checking one is enough, because a single
+/// log entry updates the counts of all subscriptions for that type.
 async fn all_match(
     tenants: &[Client],
     subscriptions: &[Vec<String>],

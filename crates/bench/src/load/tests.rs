@@ -15,7 +15,7 @@ fn load(rate: Option<u32>, batch: u32, events_max: u64) -> Load {
 }
 
 #[test]
-fn a_run_is_bounded_by_its_time_and_by_its_count() {
+fn run_is_limited_by_duration_and_event_count() {
     let cases = [
         (load(None, 100, 1000), 10),
         (load(Some(1000), 1, u64::MAX), 10_500),
@@ -28,7 +28,7 @@ fn a_run_is_bounded_by_its_time_and_by_its_count() {
     }
 }
 
-/// Runs two producers against the fake node. Returns what it committed and the run's outcome.
+/// Runs two producers against the fake node and returns their measurements.
 async fn run(fake: &FakePublisher, load: Load, ledger: Option<Arc<DeliveryLedger>>) -> LoadResult {
     fake.state().window.events = 1000;
     let client = fake.serve().await;
@@ -54,19 +54,19 @@ async fn both_loops_send_every_event_once() {
 }
 
 #[tokio::test]
-async fn the_open_loop_counts_latency_from_when_an_event_was_due() {
+async fn open_loop_measures_latency_from_the_due_time() {
     let fake = FakePublisher::default();
     let load = Load { warmup: Duration::ZERO, ..load(Some(100_000), 1, 400) };
     let started = Instant::now();
     let outcome = run(&fake, load, None).await;
-    // All are due within 4 ms, but the fake answers nothing before it was quiet for 20 ms.
+    // All events are due within 4 ms, but the fake node responds only after 20 ms without a request.
     let fields: serde_json::Value = serde_json::to_value(outcome.tally.latencies.fields()).unwrap();
     let median = fields["p50Ms"].as_f64().unwrap();
     assert!(median >= 16.0 && median <= started.elapsed().as_secs_f64() * 1000.0, "{fields}");
 }
 
 #[tokio::test]
-async fn what_could_not_be_sent_in_time_is_counted() {
+async fn unsent_events_are_counted() {
     let fake = FakePublisher::default();
     let load =
         Load { warmup: Duration::ZERO, measured: Duration::from_millis(1), ..load(Some(50_000), 1, 50) };
@@ -74,11 +74,11 @@ async fn what_could_not_be_sent_in_time_is_counted() {
     let tally = outcome.tally;
     assert_eq!(tally.committed, committed(&fake) as u64);
     assert_eq!(tally.committed + tally.unsent, load.requests());
-    assert!(tally.unsent > 0, "the run ends before the first answer opens the window");
+    assert!(tally.unsent > 0, "the run should end before the first response opens the window");
 }
 
 #[tokio::test]
-async fn refusals_are_counted_and_the_account_knows_them() {
+async fn rejections_are_counted_and_recorded_in_the_ledger() {
     let fake = FakePublisher::default();
     let load = Load { warmup: Duration::ZERO, ..load(None, 5, 100) };
     let ledger = Arc::new(DeliveryLedger::new(100, Instant::now()));
@@ -88,5 +88,5 @@ async fn refusals_are_counted_and_the_account_knows_them() {
     assert!(outcome.tally.errors["OVERLOADED"] >= 1);
     assert_eq!(outcome.tally.committed, 100 - refused);
     assert_eq!(committed(&fake) as u64, outcome.tally.committed);
-    assert_eq!(ledger.balance().missing, outcome.tally.committed, "none has arrived");
+    assert_eq!(ledger.balance().missing, outcome.tally.committed, "no event should have arrived");
 }
