@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo, Timestamp};
 
-/// Milliseconds from `now` to `time`; negative if it is past. None for a time that is none.
+/// Returns the milliseconds from `now` to `time`, which are negative for a time in the past. Returns `None` if `time`
+/// is absent or out of range.
 pub(crate) fn millis_until(time: Option<&prost_types::Timestamp>, now: Timestamp) -> Option<i64> {
     let time = time?;
     let time_ms = time.seconds.checked_mul(1000)?.checked_add(i64::from(time.nanos) / 1_000_000)?;
     time_ms.checked_sub(now.as_millisecond())
 }
 
-/// A span in its two largest units, such as `3h 40m`.
+/// Formats a duration using its two largest units, such as `3h 40m`.
 pub(crate) fn span(millis: u64) -> String {
     let seconds = millis / 1000;
     match (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60, seconds % 60) {
@@ -22,7 +23,7 @@ pub(crate) fn span(millis: u64) -> String {
     }
 }
 
-/// `in 3h 40m`, `5s ago`, or `now` within half a second.
+/// Formats an offset from now, such as `in 3h 40m` or `5s ago`. Offsets of up to half a second are shown as `now`.
 pub(crate) fn relative(millis: i64) -> String {
     match millis {
         -500..=500 => "now".to_owned(),
@@ -31,13 +32,13 @@ pub(crate) fn relative(millis: i64) -> String {
     }
 }
 
-/// To the second, and how long ago or ahead.
+/// Formats a time with second precision, followed by its offset from `now`.
 pub(crate) fn time_with_age(time: Timestamp, now: Timestamp) -> String {
     let millis = time.as_millisecond() - now.as_millisecond();
     format!("{} ({})", time.strftime("%Y-%m-%dT%H:%M:%SZ"), relative(millis))
 }
 
-/// How long ago a time was, for a column; empty for a time that is none.
+/// Formats a time relative to now, for a table cell. Returns an empty string if `time` is absent.
 pub(crate) fn ago(time: Option<&prost_types::Timestamp>) -> String {
     millis_until(time, Timestamp::now()).map(relative).unwrap_or_default()
 }

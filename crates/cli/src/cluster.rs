@@ -184,7 +184,7 @@ async fn upgrade(session: &Session) -> Result<(), Failure> {
     session.output.done(&upgraded, &message)
 }
 
-/// Returns when other nodes lead everything.
+/// Waits until all of the node's leaderships have moved to other nodes.
 async fn wait_until_drained(id: u64, session: &Session) -> Result<(), Failure> {
     let mut message = String::new();
     while let Some(progress) = still_leads(id, &get(session).await?) {
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_node_is_told_with_the_way_out() {
+    fn summary_reports_cluster_health_and_suggests_replacing_a_down_node() {
         let up = NodeState::Up;
         assert!(summary(&cluster([up; 3], ReplicaState::Voter)).ends_with("healthy"));
         let down = summary(&cluster([up, NodeState::Down, up], ReplicaState::Voter));
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drained_node_is_waited_for_until_others_lead_everything() {
+    fn drain_waits_until_all_leaderships_have_moved() {
         let mut cluster = cluster([NodeState::Up, NodeState::Down, NodeState::Up], ReplicaState::Voter);
         cluster.nodes[2].drained = true;
         assert_eq!(still_leads(3, &cluster).as_deref(), Some("node 3 still leads 1 partition"));
@@ -330,13 +330,16 @@ mod tests {
         );
         assert!(summary(&cluster).contains("fanfare cluster undrain 3"));
         cluster.partitions[0].leader_id = 0;
-        assert!(still_leads(3, &cluster).is_some(), "it may get the partition back");
+        assert!(
+            still_leads(3, &cluster).is_some(),
+            "the node could still be elected for a leaderless partition"
+        );
         cluster.partitions[0].leader_id = 1;
         assert_eq!(still_leads(3, &cluster), None);
     }
 
     #[test]
-    fn a_node_is_named_by_number_or_address() {
+    fn node_is_resolved_by_id_or_address() {
         let cluster = cluster([NodeState::Up; 3], ReplicaState::Voter);
         assert_eq!((node_id("2", &cluster).ok(), node_id("n3:7071", &cluster).ok()), (Some(2), Some(3)));
         assert!(node_id("n4:7071", &cluster).is_err());

@@ -90,7 +90,7 @@ pub enum NodeCommand {
 pub async fn run(command: Command, global: GlobalOptions) -> ExitCode {
     let output = Output::new(global.output);
     let outcome = match command {
-        // It repairs the saved contexts, so it must not need one.
+        // These commands are used to repair the saved contexts, so they must work without a valid context.
         Command::Context(command) => context_command::run(command, &global, output),
         Command::Node(command) => match Session::open(&global, output) {
             Ok(session) => dispatch(command, &session).await,

@@ -1,6 +1,7 @@
-//! Which node to talk to and as whom: flags, then environment, then the selected context of the context file.
+//! Resolves the node address and API key. Flags take precedence over environment variables, which take precedence over
+//! the current context in the context file.
 //!
-//! The file holds keys and is readable by its owner alone. A key is sent to its context's address only.
+//! The file contains API keys, so only its owner can read it. A context's key is sent only to that context's address.
 
 mod file;
 
@@ -12,17 +13,17 @@ use std::{
 pub use file::save;
 pub(crate) use file::{Context, ContextError, change, check_name, read, write_private};
 
-/// Default address of a node.
+/// The default node address.
 pub const DEFAULT_ADDR: &str = "http://127.0.0.1:7070";
 
-/// A resolved address, key and trust.
+/// The resolved address, API key and CA file.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct SavedConnection {
     pub(crate) addr: String,
     pub(crate) key: Option<String>,
     /// A PEM file with the CA certificates to trust. Defaults to the system roots.
     pub(crate) ca: Option<PathBuf>,
-    /// The folder of the context file, for what else belongs to this user; none without a home.
+    /// The context file's directory, which also holds other per-user files. `None` if there is no home directory.
     pub(crate) directory: Option<PathBuf>,
 }
 
@@ -33,7 +34,7 @@ impl fmt::Debug for SavedConnection {
     }
 }
 
-/// The parts of a connection that the command line names.
+/// The connection settings given on the command line.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct NamedConnection<'a> {
     pub(crate) context: Option<&'a str>,
@@ -42,20 +43,20 @@ pub(crate) struct NamedConnection<'a> {
     pub(crate) ca: Option<&'a Path>,
 }
 
-/// `FANFARE_CONTEXT_FILE`, else `fanfare/context.toml` under `XDG_CONFIG_HOME` or `~/.config`; none
-/// if no home directory is known.
+/// Returns the path of the context file: `FANFARE_CONTEXT_FILE` if it is set, otherwise `fanfare/context.toml` under
+/// `XDG_CONFIG_HOME` or `~/.config`. Returns `None` if there is no home directory.
 #[must_use]
 pub fn default_path() -> Option<PathBuf> {
     path_from(environment)
 }
 
-/// A variable of the environment that is not empty.
+/// Returns the value of an environment variable, treating an empty value as unset.
 pub(crate) fn environment(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// The connection that flags, environment and context give, in this order. A context that a flag names comes before the
-/// environment's address, key and authorities.
+/// Resolves the connection from flags, environment variables and the context, in that order of precedence. If
+/// `--context` is given, `FANFARE_ADDR`, `FANFARE_KEY` and `FANFARE_CA` are ignored.
 pub(crate) fn resolve(
     named: NamedConnection<'_>,
     environment: impl Fn(&str) -> Option<String>,
@@ -80,7 +81,7 @@ pub(crate) fn resolve(
     Ok(SavedConnection { addr: addr.unwrap_or(context.addr), key, ca, directory })
 }
 
-/// The context `name`, else the selected one, if there is any.
+/// Returns the context called `name` or, if `name` is `None`, the current context if there is one.
 fn chosen(path: Option<&Path>, name: Option<String>) -> Result<Option<Context>, ContextError> {
     let mut contexts = path.map(read).transpose()?.unwrap_or_default();
     match name.or_else(|| contexts.current.clone()) {

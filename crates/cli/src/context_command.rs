@@ -57,7 +57,7 @@ pub struct AddContextArguments {
     select: bool,
 }
 
-/// A context as it is shown.
+/// A context, prepared for display.
 #[derive(Serialize)]
 struct ShownContext {
     name: String,
@@ -190,7 +190,8 @@ fn remove(path: &Path, name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The path as commands in any folder find it. A link stays one, so that what it leads to may change.
+/// Checks that the CA file can be opened and returns its absolute path, so that the context works from any directory.
+/// Symlinks are not resolved, so their targets can change later.
 fn absolute_file(path: &Path) -> Result<PathBuf, Failure> {
     let found = std::fs::File::open(path).and_then(|_| std::path::absolute(path));
     found.map_err(|error| {

@@ -1,4 +1,4 @@
-//! `fanfare deadletter`: events that a subscription could not deliver.
+//! `fanfare deadletter`: manages events that a subscription could not deliver.
 
 mod redrive;
 
@@ -81,7 +81,7 @@ pub(crate) async fn run(command: DeadLetterCommand, session: &Session) -> Result
 async fn list(arguments: &LetterListArguments, session: &Session) -> Result<(), Failure> {
     let LetterListArguments { list, newest, filter } = arguments;
     let order = if *newest { v1::DeadLetterOrder::NewestFirst } else { v1::DeadLetterOrder::OldestFirst };
-    // A table has no place for data.
+    // The table does not show event data, so fetch it only for JSON output.
     let view = if session.output.is_json() { v1::DeadLetterView::Full } else { v1::DeadLetterView::Basic };
     let client = session.connect().await?;
     let listed = list.limit.collect(async |page_size, page_token| {

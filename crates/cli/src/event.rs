@@ -99,7 +99,7 @@ pub(crate) async fn check_types(client: &Client, types: &[String]) -> Result<(),
                 let failure = Failure::from_status(&format!("--type {name}"), &status);
                 return Err(with_suggestion(failure, [name], client).await);
             }
-            // A key that may read events need not see their types.
+            // Ignore other errors, because a key may be allowed to read events but not event types.
             Ok(_) | Err(_) => {}
         }
     }

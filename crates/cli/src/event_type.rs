@@ -1,4 +1,4 @@
-//! `fanfare type`: event types.
+//! `fanfare type`: manages event types.
 
 mod twilio;
 

@@ -37,7 +37,7 @@ pub(crate) enum Exit {
 pub(crate) struct Failure {
     exit: Exit,
     message: String,
-    /// `SCREAMING_CASE` reason of the server, if it gave one.
+    /// The server's error reason in `SCREAMING_CASE`, if it returned one.
     reason: Option<String>,
     details: Vec<String>,
     /// What to do next. Empty if the message already says everything.
@@ -62,14 +62,14 @@ impl Failure {
         Self::new(Exit::Usage, message, next)
     }
 
-    /// `attempted` is what the user asked for, such as "create sink".
+    /// Converts a gRPC status to a failure. `attempted` is the action that failed, such as "create sink".
     pub(crate) fn from_status(attempted: &str, status: &Status) -> Self {
         let details = status.get_error_details();
         let reason = details.error_info().map(|info| info.reason.clone()).filter(|reason| !reason.is_empty());
         let lost = is_transport(status);
         let message = format!("{attempted}: {}", message_of(status));
         let mut lines = detail_lines(&details);
-        // A detail that the message contains already, with or without its place, is not repeated.
+        // Omit details that the message already contains, with or without their field prefix.
         lines.retain(|line| {
             let what = line.split_once(": ").map_or(line.as_str(), |(_, what)| what);
             !message.contains(what)
@@ -158,7 +158,7 @@ impl Failure {
         self.exit
     }
 
-    /// The same failure, as the reason of something larger.
+    /// Prefixes the message with `what`, which describes the larger operation that failed as a result.
     pub(crate) fn after(self, what: &str) -> Self {
         Self { message: format!("{what}: {}", self.message), ..self }
     }
@@ -176,7 +176,7 @@ impl Failure {
         }
     }
 
-    /// The message and what is known about it, on one line, for lists of failures.
+    /// Returns the message, reason and details on one line, for use in lists of failures.
     pub(crate) fn summary(&self) -> String {
         let reason = self.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
         let details = self.details.iter().map(|detail| format!("; {detail}")).collect::<String>();
@@ -317,7 +317,7 @@ fn next_step(code: Code, reason: &str) -> &'static str {
 fn detail_lines(details: &ErrorDetails) -> Vec<String> {
     let mut lines = Vec::new();
     for violation in details.bad_request().iter().flat_map(|bad| &bad.field_violations) {
-        // The empty JSON pointer is the whole value.
+        // An empty JSON pointer refers to the whole value.
         match violation.field.as_str() {
             "" => lines.push(violation.description.clone()),
             field => lines.push(format!("{field}: {}", violation.description)),
@@ -344,7 +344,7 @@ fn detail_lines(details: &ErrorDetails) -> Vec<String> {
     lines
 }
 
-/// The connection failed, rather than the node answering with this code.
+/// Returns true if the status comes from a connection failure rather than from the node.
 fn is_transport(status: &Status) -> bool {
     let first = status.source();
     std::iter::successors(first, |&error| error.source())

@@ -1,4 +1,4 @@
-//! `fanfare key`: API keys of an account.
+//! `fanfare key`: manages an account's API keys.
 
 use std::time::{Duration, SystemTime};
 
@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_says_what_is_left_of_its_life() {
+    fn key_state_shows_expiry_and_revocation() {
         let now = Timestamp::from_second(1_000_000).unwrap();
         let at = |seconds: i64| Some(prost_types::Timestamp { seconds: 1_000_000 + seconds, nanos: 0 });
         let table = [

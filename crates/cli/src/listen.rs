@@ -122,11 +122,12 @@ async fn show(
             output.line(&format!("{}  {position}  {}  {}", clock(), event.r#type, event.id))
         };
     };
-    // As a sink sends it.
+    // Default `time` to the append time, as a sink does.
     let mut event = event.clone();
     let time = CloudEventAttributeValue { attr: stored.append_time.map(Attr::CeTimestamp) };
     event.attributes.entry("time".to_owned()).or_insert(time);
-    let body = serde_json::to_vec(&CloudEventJson(&event)).expect("names are text and nothing else can fail");
+    let body = serde_json::to_vec(&CloudEventJson(&event))
+        .expect("serialization cannot fail because all map keys are strings");
     let started = Instant::now();
     let answer = forwarder.forward(&message_id(&event.source, &event.id), body).await;
     let elapsed_ms = (started.elapsed().as_secs_f64() * 10_000.0).round() / 10.0;
@@ -161,7 +162,7 @@ impl Forwarder {
         Ok(Self { http: HttpClient::builder(TokioExecutor::new()).build(connector), target, secret })
     }
 
-    /// The status, or in words why there is none.
+    /// Posts one signed event. Returns the HTTP status, or an error message if there was no response.
     async fn forward(&self, id: &str, body: Vec<u8>) -> Result<u16, String> {
         let unix_seconds = Timestamp::now().as_second();
         let request = Request::builder()
@@ -176,7 +177,8 @@ impl Forwarder {
         let exchange = async {
             let response = self.http.request(request).await.map_err(|error| refused(&error))?;
             let status = response.status().as_u16();
-            // Reading the body lets the connection serve the next event; a long one costs a new connection.
+            // Read the body so that the connection can be reused. If the body exceeds the limit, the connection is
+            // closed.
             drop(Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await);
             Ok(status)
         };
@@ -192,10 +194,10 @@ fn refused(error: &hyper_util::client::legacy::Error) -> String {
     }
 }
 
-/// A URL, or what follows its `http://`; a port alone is of this machine.
+/// Parses the `--forward-to` URL. The scheme defaults to `http://`, and a bare port refers to localhost.
 fn forward_target(text: &str) -> Result<Url, String> {
     let without_host = text.trim_start_matches(':');
-    // A URL would take the number for an IPv4 address.
+    // Detect a bare port first, because the URL parser would treat the number as an IPv4 address.
     let is_port = without_host.split(['/', '?']).next().is_some_and(|first| first.parse::<u64>().is_ok());
     let with_scheme = match text {
         _ if is_port => format!("http://localhost:{without_host}"),
@@ -213,7 +215,7 @@ fn clock() -> String {
     Timestamp::now().strftime("%H:%M:%S").to_string()
 }
 
-/// Returns the context's secret, generating it on first use.
+/// Returns the signing secret saved in `directory`, generating it on first use.
 fn stable_secret(directory: Option<&Path>) -> Result<Secret, Failure> {
     let Some(directory) = directory else {
         say("HOME is not set, so the signing secret cannot be saved for later runs");

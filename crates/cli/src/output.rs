@@ -23,7 +23,7 @@ use crate::{
     terminal::{Format, has_color, printable, say},
 };
 
-/// A row of a list. Only the choice of columns is written by hand.
+/// A record that can be shown as a table row.
 pub(crate) trait OutputRecord {
     /// The column headings.
     const COLUMNS: &'static [&'static str];
@@ -132,7 +132,7 @@ fn write_line(line: &str) -> Result<(), Failure> {
 
 /// Returns `value` as one line of JSON.
 pub(crate) fn json_text(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("names are text and nothing else can fail")
+    serde_json::to_string(value).expect("serialization cannot fail because all map keys are strings")
 }
 
 /// Pads cells into columns. `style` is called with the row and column of each cell.
@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_line_up_and_lines_do_not_end_in_blanks() {
+    fn columns_are_aligned_without_trailing_spaces() {
         let rows = [["ID", "NAME"], ["é", "x"], ["longer", ""]].map(|row| row.map(str::to_owned).to_vec());
         assert_eq!(aligned(&rows, |_, _| Style::new()), ["ID      NAME", "é       x", "longer"]);
         let bold = aligned(&rows, |_, _| Style::new().bold());

@@ -50,7 +50,7 @@ impl Limit {
 mod tests {
     use super::*;
 
-    /// A server with `count` numbers, two per page.
+    /// Returns one page from a fake server that lists `count` numbers, at most two per page.
     async fn page(count: u32, size: u32, token: String) -> Result<(Vec<u32>, String), Status> {
         let from: u32 = token.parse().unwrap_or(0);
         let to = count.min(from + size.min(2));
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_list_is_whole_or_ends_at_its_limit() {
+    async fn pages_are_collected_up_to_the_limit() {
         for (count, limit, expected) in [(0, 10, 0), (5, 10, 5), (5, 3, 3), (4, 4, 4)] {
             let all = Limit { limit, is_lookup: false }
                 .collect(async |size, token| page(count, size, token).await)

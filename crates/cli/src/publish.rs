@@ -201,12 +201,12 @@ impl<R: AsyncRead + Unpin> InputLines<R> {
     }
 }
 
-/// A publish stream that prints what becomes of its events.
+/// A publish stream that prints the outcome of each event.
 struct PublishSession<'a> {
     inner: PublishStream,
     arguments: &'a PublishArguments,
     output: Output,
-    /// Line (or count) and id by ordinal, for what is outstanding.
+    /// The line number (or position within `--count`) and ID of each in-flight event, by ordinal.
     names: std::collections::HashMap<u64, (u64, String)>,
     committed: u64,
     failed: u64,
@@ -214,9 +214,9 @@ struct PublishSession<'a> {
     given_up: Option<Failure>,
     started: Instant,
     turns: u64,
-    /// With `--count`, a table has a progress bar instead of one line per event.
+    /// With `--count` and table output, a progress bar replaces the line for each event.
     progress: Option<ProgressBar>,
-    /// Says what is waited for.
+    /// The task that reports when the node is not accepting events.
     _waits: JoinSet<()>,
 }
 
@@ -245,7 +245,7 @@ impl<'a> PublishSession<'a> {
         })
     }
 
-    /// Waits until the rate allows the next event; prints what is settled meanwhile.
+    /// Waits until `--rate` allows the next event, printing acknowledgements in the meantime.
     async fn wait_for_turn(&mut self) -> Result<(), Failure> {
         let Some(rate) = self.arguments.rate else { return Ok(()) };
         let due = self.started + Duration::from_secs(1).mul_f64(self.turns as f64 / f64::from(rate));

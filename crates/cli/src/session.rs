@@ -50,7 +50,7 @@ pub(crate) fn update_mask(fields: &[(&str, bool)]) -> prost_types::FieldMask {
     prost_types::FieldMask { paths: given.map(|(path, _)| (*path).to_owned()).collect() }
 }
 
-/// Everything that a command works with.
+/// The connection settings and output format that a command uses.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) connection: SavedConnection,
@@ -58,7 +58,7 @@ pub(crate) struct Session {
     pub(crate) timeout: Duration,
 }
 
-/// Times that a request is sent which is carried out once.
+/// The maximum number of attempts for an idempotent request.
 const TRIES_MAX: u32 = 3;
 
 /// Returns true if the connection closed before the response arrived.
@@ -67,7 +67,7 @@ fn is_lost(status: &Status) -> bool {
 }
 
 impl Session {
-    /// The connection that the options, the environment or the saved context name; nothing is dialled yet.
+    /// Resolves the connection settings from the options, the environment and the saved context. Does not connect.
     pub(crate) fn open(global: &GlobalOptions, output: Output) -> Result<Self, Failure> {
         let named = NamedConnection {
             context: global.context.as_deref(),
@@ -80,7 +80,7 @@ impl Session {
         Ok(Self { connection, output, timeout: global.request_timeout })
     }
 
-    /// Sends one request on a connection of its own; a failure says what was attempted.
+    /// Sends one request on a new connection. `attempted` describes the action in error messages.
     pub(crate) async fn call<R>(
         &self,
         attempted: &str,
@@ -90,8 +90,8 @@ impl Session {
         answered.map(Response::into_inner).map_err(|status| Failure::from_status(attempted, &status))
     }
 
-    /// As [`Self::call`], and again while no answer comes: for requests that are carried out once, however often they
-    /// are sent.
+    /// Sends a request like [`Self::call`], but retries if the connection closes before the response arrives. The
+    /// request must be idempotent.
     pub(crate) async fn call_again<R>(
         &self,
         attempted: &str,

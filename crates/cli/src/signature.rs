@@ -1,4 +1,4 @@
-//! Standard Webhooks signatures (<https://www.standardwebhooks.com>): HMAC-SHA256 over id, time and body.
+//! Standard Webhooks signatures (<https://www.standardwebhooks.com>): HMAC-SHA256 over the ID, timestamp and body.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use hmac::{Hmac, KeyInit, Mac};
@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 const PREFIX: &str = "whsec_";
 const KEY_BYTES: usize = 24;
 
-/// A signing secret: `whsec_` and the key in base64.
+/// A signing secret. Its text form is `whsec_` followed by the base64-encoded key.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Secret {
     key: Vec<u8>,
@@ -26,22 +26,22 @@ impl Secret {
         (key.len() >= KEY_BYTES).then_some(Self { key })
     }
 
-    /// The text a receiver verifies with.
+    /// Returns the secret in the text form that a receiver uses to verify signatures.
     pub(crate) fn expose(&self) -> String {
         format!("{PREFIX}{}", BASE64_STANDARD.encode(&self.key))
     }
 
-    /// Value of the header `webhook-signature`.
+    /// Returns the value of the `webhook-signature` header.
     pub(crate) fn sign(&self, id: &str, unix_seconds: i64, body: &[u8]) -> String {
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.key).expect("HMAC takes keys of any length");
+        let mut mac = Hmac::<Sha256>::new_from_slice(&self.key).expect("HMAC accepts keys of any length");
         mac.update(format!("{id}.{unix_seconds}.").as_bytes());
         mac.update(body);
         format!("v1,{}", BASE64_STANDARD.encode(mac.finalize().into_bytes()))
     }
 }
 
-/// Value of the header `webhook-id` for an event, the same that a webhook sink sends: `evt_` and 32 hex digits of a hash
-/// over source and id.
+/// Returns the same `webhook-id` header value that a webhook sink sends for an event: `evt_` followed by 32 hex digits
+/// from a hash of the source and ID.
 pub(crate) fn message_id(source: &str, id: &str) -> String {
     let mut hash = Sha256::new();
     for part in [source, id] {
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_signature_is_the_specifications_example() {
+    fn signature_matches_the_specification_example() {
         let secret = Secret::parse("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").unwrap();
         let signature =
             secret.sign("msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, br#"{"test": 2432232314}"#);
@@ -64,17 +64,17 @@ mod tests {
     }
 
     #[test]
-    fn the_message_id_is_that_of_a_webhook_sink() {
+    fn message_id_matches_the_webhook_sink() {
         assert_eq!(message_id("/a", "EZf40f22"), "evt_c51f49fb60dafd7af4c2268e769bddb3");
     }
 
     #[test]
-    fn a_secret_survives_text_and_nothing_else_is_one() {
+    fn secret_round_trips_and_invalid_text_is_rejected() {
         let secret = Secret::random();
         assert!(Secret::parse(&format!("{}\n", secret.expose())) == Some(secret.clone()));
         assert!(secret != Secret::random());
         for bad in ["", "whsec_", "whsec_AAAA", "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA", "whsec_%%%%"] {
-            assert!(Secret::parse(bad).is_none(), "{bad} was taken");
+            assert!(Secret::parse(bad).is_none(), "{bad} should be rejected");
         }
     }
 }

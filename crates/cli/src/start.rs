@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_is_a_word_a_time_or_a_position() {
+    fn start_parses_keywords_times_and_positions() {
         let start = |text: &str| text.parse::<StartArgument>().map(|argument| argument.0.start);
         assert_eq!(start("earliest"), Ok(Some(Start::Earliest(()))));
         let positions = vec![Position { partition: 3, offset: 77 }];

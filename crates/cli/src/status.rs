@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn letters_that_left_the_list_are_not_announced() {
+    fn redriven_and_purged_dead_letters_are_not_counted() {
         let given_up = SubscriptionStats { dead_lettered: 7, redriven: 2, purged: 1, ..Default::default() };
         assert_eq!(listed_letters(&given_up), 4);
         assert_eq!(listed_letters(&SubscriptionStats { redriven: 6, ..given_up }), 0);

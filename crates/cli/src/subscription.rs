@@ -118,7 +118,7 @@ impl FromStr for TypeArgument {
     }
 }
 
-/// The selectors in the form of `--type`.
+/// Formats the subscription's selectors in `--type` syntax.
 fn subscribed_types(subscription: &v1::Subscription) -> String {
     let types = subscription.selectors.iter().map(|selector| match selector.version {
         Some(Version::SchemaVersion(version)) => format!("{}@{version}", selector.r#type),
@@ -261,7 +261,7 @@ mod tests {
         assert_eq!("a.b@3".parse(), chosen(Some(Version::SchemaVersion(3))));
         assert_eq!("a.b@as-published".parse(), chosen(Some(Version::AsPublished(()))));
         for bad in ["", "@1", "a@", "a@0", "a@x", "a@1@2", "@as-published"] {
-            assert!(bad.parse::<TypeArgument>().is_err(), "{bad} was taken");
+            assert!(bad.parse::<TypeArgument>().is_err(), "{bad} should be rejected");
         }
     }
 }

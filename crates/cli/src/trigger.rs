@@ -15,7 +15,7 @@ use crate::{
 /// The depth from which only required properties are generated, so that recursive schemas terminate.
 const OPTIONAL_DEPTH: usize = 3;
 const DEPTH_MAX: usize = 32;
-/// Parts of a schema that are visited, and bytes of one text.
+/// The limit on the number of subschemas visited, and on the length of a generated string or array.
 const STEPS_MAX: usize = 10_000;
 
 pub(crate) async fn run(name: String, session: &Session) -> Result<(), Failure> {
@@ -39,7 +39,8 @@ pub(crate) async fn run(name: String, session: &Session) -> Result<(), Failure> 
     Box::pin(publish::run(PublishArguments::of_one(name, data), session)).await
 }
 
-/// Data that most schemas take. The schema's own `examples` go first, and help where this does not.
+/// Generates data that is valid for most schemas. A schema's own `examples` take precedence, so adding one fixes a
+/// schema for which the generated data is invalid.
 fn sample(schema: &Value) -> Value {
     SampleMaker { root: schema, steps: 0 }.value(schema, 0)
 }
@@ -160,7 +161,7 @@ mod tests {
             json!({ "allOf": [{ "type": "object", "required": ["a"] }, { "type": "object", "required": ["b"] }] }),
         ] {
             let data = sample(&schema);
-            assert!(jsonschema::is_valid(&schema, &data), "{data} of {schema}");
+            assert!(jsonschema::is_valid(&schema, &data), "{data} is not valid against {schema}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Command lines that are not understood, and those that ask for help.
+//! Prints command-line parsing errors and help text.
 
 use std::{ffi::OsStr, process::ExitCode};
 
@@ -16,7 +16,7 @@ pub fn answer(error: &clap::Error, line: &[impl AsRef<OsStr>]) -> ExitCode {
         let message = said.split_whitespace().collect::<Vec<_>>().join(" ");
         return Failure::new(Exit::Usage, message, "run the command with --help").report(Format::Json);
     }
-    // A reader that has gone away has seen enough.
+    // Ignore write errors, such as a closed pipe.
     drop(error.print());
     u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from)
 }
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_is_asked_for_in_each_way_that_the_option_can_be_written() {
+    fn json_output_is_detected_in_each_option_syntax() {
         for line in ["type list -o json", "type list --output json", "--output=json type", "-ojson type"] {
             assert!(wants_json(&line.split(' ').collect::<Vec<_>>()), "{line}");
         }

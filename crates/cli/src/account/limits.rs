@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn only_limits_that_are_given_change_and_the_default_is_one_of_them() {
+    fn only_given_limits_change_and_default_resets_a_limit() {
         let read = |line: &[&str]| {
             let line = Line::try_parse_from([&["limits"], line].concat());
             line.map(|line| request(line.arguments))

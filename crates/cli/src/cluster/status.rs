@@ -13,7 +13,7 @@ pub(super) struct NodeLine {
     address: String,
     state: &'static str,
     is_drained: bool,
-    /// Partitions.
+    /// The number of partitions that the node leads.
     pub(super) leads: usize,
     /// The number of replicas that are voters.
     pub(super) whole: usize,

@@ -22,7 +22,7 @@ fn the_command_tree_is_consistent() {
 }
 
 #[test]
-fn documented_command_lines_are_understood() {
+fn documented_command_lines_parse() {
     for line in [
         "publish com.acme.order.paid {\"total\":42}",
         "publish t @order.json --source /shop --subject o-1 --id 7 --dataschema urn:x",
@@ -90,7 +90,7 @@ fn documented_command_lines_are_understood() {
 }
 
 #[test]
-fn senseless_command_lines_are_refused_as_usage() {
+fn invalid_command_lines_are_usage_errors() {
     let cases = [
         ("", ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand),
         ("publish", ErrorKind::MissingRequiredArgument),
@@ -128,7 +128,7 @@ fn senseless_command_lines_are_refused_as_usage() {
 }
 
 #[test]
-fn global_options_are_taken_before_and_after_the_command() {
+fn global_options_are_accepted_before_and_after_the_command() {
     for line in ["--addr http://h:1 -o json type list", "type list --addr http://h:1 -o json"] {
         let global = parse(line).unwrap().global;
         assert_eq!((global.addr.as_deref(), global.output), (Some("http://h:1"), Format::Json), "{line}");

@@ -1,4 +1,4 @@
-//! The context file: named addresses and keys, one of them selected.
+//! The context file, which stores named connections and records which one is current.
 //!
 //! Each change reads, modifies and replaces the whole file while holding a lock. Otherwise concurrent commands could
 //! overwrite each other's API keys, and the file may hold the only copy.
@@ -15,17 +15,17 @@ use serde::{Deserialize, Serialize};
 
 const NAME_BYTES_MAX: usize = 64;
 
-/// Every context of a user.
+/// All of a user's saved contexts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Contexts {
-    /// The one that commands use unless they name another.
+    /// The name of the context that commands use by default.
     pub(crate) current: Option<String>,
     #[serde(default)]
     pub(crate) contexts: BTreeMap<String, Context>,
 }
 
-/// A node and a caller.
+/// A saved node address and its credentials.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Context {
@@ -41,7 +41,7 @@ impl std::fmt::Debug for Context {
     }
 }
 
-/// Reasons why a context cannot be used.
+/// An error from loading, saving or looking up a context.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ContextError {
     #[error("cannot locate the context file because HOME is not set")]
@@ -70,17 +70,17 @@ impl ContextError {
 }
 
 impl Contexts {
-    /// The context `name`.
+    /// Returns the context called `name`.
     pub(crate) fn named(&self, name: &str) -> Result<&Context, ContextError> {
         self.contexts.get(name).ok_or_else(|| ContextError::unknown(name, self))
     }
 }
 
-/// Saves the context `name`, which is the caller's own to replace. Selects it if none is selected. Gives the name of the
-/// selected context.
+/// Saves a context, overwriting any context with the same name, and makes it current if no context is current. Returns
+/// the name of the current context.
 ///
 /// # Errors
-/// If the file cannot be read or written.
+/// Fails if the file cannot be read or written.
 pub fn save(path: &Path, name: &str, addr: &str, key: &str) -> io::Result<String> {
     let context = Context { addr: addr.to_owned(), key: Some(key.to_owned()), ca: None };
     let saved = change(path, |contexts| {
@@ -108,7 +108,7 @@ pub(crate) fn change<T>(
     Ok(result)
 }
 
-/// The contexts of the file; none without one.
+/// Reads the context file. A missing file is treated as empty.
 pub(crate) fn read(path: &Path) -> Result<Contexts, ContextError> {
     let text = match fs::read_to_string(path) {
         Ok(text) => text,
@@ -119,8 +119,7 @@ pub(crate) fn read(path: &Path) -> Result<Contexts, ContextError> {
         .map_err(|source| ContextError::Parse { path: path.to_owned(), source: Box::new(source) })
 }
 
-/// # Errors
-/// If `name` is not one that a context may have.
+/// Checks that `name` consists of 1 to 64 ASCII letters, digits, `.`, `_` and `-`.
 pub(crate) fn check_name(name: &str) -> Result<(), ContextError> {
     let allowed = |char: char| char.is_ascii_alphanumeric() || "._-".contains(char);
     if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.chars().all(allowed) {
@@ -129,7 +128,8 @@ pub(crate) fn check_name(name: &str) -> Result<(), ContextError> {
     Ok(())
 }
 
-/// Held until dropped. The lock is a file of its own, since the context file is replaced.
+/// Acquires an exclusive lock, which is held until the returned file is dropped. The lock is on a separate file,
+/// because each change replaces the context file.
 fn lock(path: &Path) -> io::Result<fs::File> {
     make_folder(path)?;
     let file = fs::OpenOptions::new()

@@ -9,7 +9,7 @@ fn environment(entries: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> {
 }
 
 #[test]
-fn flags_precede_the_environment_which_precedes_the_file() {
+fn flags_override_the_environment_which_overrides_the_file() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("context.toml");
     save(&path, "file", "http://file:1", "file-key").unwrap();
@@ -33,7 +33,7 @@ fn flags_precede_the_environment_which_precedes_the_file() {
             "http://flag:1",
             Some("k"),
         ),
-        // The file's key is for the file's node alone.
+        // A context's key is sent only to that context's address.
         ((Some("http://elsewhere:1"), None), vec![], "http://elsewhere:1", None),
         ((None, None), vec![("FANFARE_ADDR", "http://elsewhere:1")], "http://elsewhere:1", None),
         ((Some("file:1"), None), vec![], "file:1", Some("file-key")),
@@ -59,7 +59,7 @@ fn without_a_file_the_default_address_is_used() {
 }
 
 #[test]
-fn the_file_is_where_the_environment_says() {
+fn context_file_path_comes_from_the_environment() {
     let path = |entries: &[(&str, &str)]| path_from(environment(entries));
     assert_eq!(path(&[("HOME", "/h")]), Some("/h/.config/fanfare/context.toml".into()));
     assert_eq!(path(&[("HOME", "/h"), ("XDG_CONFIG_HOME", "/x")]), Some("/x/fanfare/context.toml".into()));
@@ -69,7 +69,7 @@ fn the_file_is_where_the_environment_says() {
 }
 
 #[test]
-fn context_of_a_flag_comes_before_the_environment() {
+fn context_flag_overrides_the_environment() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("context.toml");
     save(&path, "dev", "http://dev:1", "dev-key").unwrap();
@@ -87,7 +87,7 @@ fn context_of_a_flag_comes_before_the_environment() {
 }
 
 #[test]
-fn authorities_of_a_context_are_for_its_node_and_give_way_to_named_ones() {
+fn context_ca_applies_only_to_its_address_and_can_be_overridden() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("context.toml");
     let text =
@@ -120,7 +120,7 @@ fn authorities_of_a_context_are_for_its_node_and_give_way_to_named_ones() {
 }
 
 #[test]
-fn saving_one_context_leaves_the_others_and_the_selection() {
+fn saving_a_context_preserves_the_others_and_the_selection() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("new").join("context.toml");
     assert_eq!(save(&path, "prod", "http://prod:1", "quote\" back\\slash").unwrap(), "prod");
@@ -130,11 +130,15 @@ fn saving_one_context_leaves_the_others_and_the_selection() {
     assert_eq!(saved.named("prod").unwrap().key.as_deref(), Some("quote\" back\\slash"));
     assert_eq!(saved.named("dev").unwrap().addr, "http://dev:2");
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-    assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 2, "the file and its lock");
+    assert_eq!(
+        fs::read_dir(path.parent().unwrap()).unwrap().count(),
+        2,
+        "expected only the context file and its lock file"
+    );
 }
 
 #[test]
-fn many_commands_at_once_lose_no_context() {
+fn concurrent_saves_preserve_all_contexts() {
     let home = tempfile::tempdir().unwrap();
     let path = &home.path().join("context.toml");
     std::thread::scope(|scope| {
@@ -150,7 +154,7 @@ fn many_commands_at_once_lose_no_context() {
 }
 
 #[test]
-fn a_broken_file_is_an_error_that_names_it_and_is_not_replaced() {
+fn invalid_context_file_is_reported_and_not_overwritten() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("context.toml");
     for text in ["addr = 1", "addr = \"a\"\nkey = \"k\"\nkye = \"k\"", "curent = \"a\"", "junk"] {

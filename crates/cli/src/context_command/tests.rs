@@ -22,25 +22,28 @@ fn contexts_are_added_selected_and_removed() {
     let saved = || context::read(&path).unwrap();
     add(&path, arguments("prod"), &global(Some("http://prod:1"), Some("p"))).unwrap();
     add(&path, arguments("test"), &global(Some("http://test:1"), Some("t"))).unwrap();
-    assert_eq!(saved().current.as_deref(), Some("prod"), "the first is selected, and stays so");
+    assert_eq!(saved().current.as_deref(), Some("prod"), "the first context should remain current");
 
     let taken = add(&path, arguments("prod"), &global(Some("http://else:1"), None)).unwrap_err();
     assert!(taken.summary().contains("already"), "{}", taken.summary());
-    assert_eq!(saved().named("prod").unwrap().key.as_deref(), Some("p"), "the key is not lost");
+    assert_eq!(saved().named("prod").unwrap().key.as_deref(), Some("p"), "the existing key should be kept");
     for bad in ["", "a b", "../x", "é"] {
         assert!(add(&path, arguments(bad), &global(Some("http://x:1"), None)).is_err(), "{bad}");
     }
-    assert!(add(&path, arguments("x"), &global(None, None)).is_err(), "an address is needed");
+    assert!(add(&path, arguments("x"), &global(None, None)).is_err(), "an address should be required");
 
     select(&path, "test").unwrap();
-    assert!(select(&path, "nope").unwrap_err().summary().contains("prod, test"), "the known ones are told");
+    assert!(
+        select(&path, "nope").unwrap_err().summary().contains("prod, test"),
+        "the error should list the saved contexts"
+    );
     remove(&path, "test").unwrap();
     assert_eq!((saved().current, saved().contexts.len()), (None, 1));
     assert!(remove(&path, "test").is_err());
 }
 
 #[test]
-fn authorities_are_saved_by_their_absolute_path_and_must_be_there() {
+fn ca_file_must_exist_and_is_saved_as_an_absolute_path() {
     let home = tempfile::tempdir().unwrap();
     let (path, file) = (home.path().join("context.toml"), home.path().join("ca.pem"));
     let global = GlobalOptions { ca: Some(file.clone()), ..global(Some("https://prod:1"), None) };
@@ -52,7 +55,7 @@ fn authorities_are_saved_by_their_absolute_path_and_must_be_there() {
 }
 
 #[test]
-fn key_may_come_from_a_file_and_is_shown_by_its_beginning() {
+fn key_can_be_read_from_a_file_and_is_masked() {
     let home = tempfile::tempdir().unwrap();
     let (path, file) = (home.path().join("context.toml"), home.path().join("key"));
     let key = format!("fanfare_sk_{}_{}", "0123456789abcdef".repeat(2), "s".repeat(64));

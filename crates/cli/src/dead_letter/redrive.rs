@@ -53,7 +53,7 @@ pub(super) struct FilterArguments {
 }
 
 impl FilterArguments {
-    /// An empty list of ids chooses all.
+    /// Returns the filter for a request. If `ids` is empty, dead letters are not filtered by ID.
     pub(super) fn message(&self, ids: Vec<String>) -> v1::DeadLetterFilter {
         v1::DeadLetterFilter {
             ids,

@@ -1,7 +1,9 @@
-//! `fanfare type load-twilio`: names and versions that code written for Twilio's Event Streams asks for.
+//! `fanfare type load-twilio`: creates the event types and schema versions that code written for Twilio Event Streams
+//! expects.
 //!
-//! Source: Twilio's pages of event types. The documents of single versions are not known here, so all versions of a schema get one
-//! document, which describes the known properties and allows others.
+//! The list is based on Twilio's event type documentation. The documents of individual schema versions are not
+//! available, so all versions of a schema share one document, which describes the known properties and allows
+//! additional ones.
 
 use fanfare_client::Client;
 use fanfare_proto::v1;
@@ -11,7 +13,7 @@ use tonic::{Code, Status};
 
 use crate::{failure::Failure, session::Session};
 
-/// A schema, and the types that have it.
+/// A schema and the event types that use it.
 #[derive(Deserialize)]
 struct KnownSchema {
     id: String,
@@ -21,7 +23,7 @@ struct KnownSchema {
     document: Box<RawValue>,
 }
 
-/// Leaves as it is whatever exists, so a load that was interrupted is completed by the next.
+/// Creates the schemas and event types that do not exist yet. An interrupted load can safely be run again.
 pub(super) async fn load(session: &Session) -> Result<(), Failure> {
     let schemas: Vec<KnownSchema> =
         serde_json::from_str(include_str!("twilio.json")).expect("the list is well-formed");

@@ -40,7 +40,7 @@ fn exit_codes_are_the_documented_numbers() {
 }
 
 #[test]
-fn details_name_the_field_the_reason_and_when_to_retry() {
+fn details_include_the_field_reason_and_retry_delay() {
     let mut details = ErrorDetails::new();
     details.add_bad_request_violation("/total", "\"x\" is not a number");
     details.set_error_info(
@@ -63,7 +63,7 @@ fn details_name_the_field_the_reason_and_when_to_retry() {
 }
 
 #[test]
-fn what_the_message_says_is_not_repeated_below_it() {
+fn details_already_in_the_message_are_omitted() {
     let mut details = ErrorDetails::new();
     details.add_bad_request_violation("", "\"total\" is required");
     details.add_bad_request_violation("", "\"id\" is required");
@@ -73,14 +73,14 @@ fn what_the_message_says_is_not_repeated_below_it() {
 }
 
 #[test]
-fn a_reader_that_went_away_is_no_failure() {
+fn broken_pipe_exits_successfully() {
     let failure = Failure::from_output(io::Error::from(io::ErrorKind::BrokenPipe));
     assert_eq!(format!("{:?}", failure.report(Format::Table)), format!("{:?}", ExitCode::SUCCESS));
     assert!(!Failure::from_output(io::Error::from(io::ErrorKind::StorageFull)).silent);
 }
 
 #[tokio::test]
-async fn unreachable_node_is_unavailable_and_named() {
+async fn unreachable_node_is_unavailable_and_its_address_is_reported() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = format!("http://{}", listener.local_addr().unwrap());
     drop(listener);
@@ -98,7 +98,7 @@ async fn connection_lost_during_a_call_is_unavailable() {
     let (connected, lose) = oneshot::channel::<()>();
     TaskTracker::new().spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
-        // The settings with which an HTTP/2 server begins.
+        // An empty SETTINGS frame, which is the HTTP/2 server preface.
         stream.write_all(b"\0\0\0\x04\0\0\0\0\0").await.unwrap();
         lose.await.unwrap();
     });
@@ -107,12 +107,12 @@ async fn connection_lost_during_a_call_is_unavailable() {
     connected.send(()).unwrap();
     let status = client.publish(EventBuilder::new("t").build()).await.unwrap_err();
     let failure = Failure::from_status("publish t", &status);
-    assert_eq!(failure.exit(), Exit::Unavailable, "{failure:?} of {status:?}");
+    assert_eq!(failure.exit(), Exit::Unavailable, "{failure:?} from {status:?}");
     assert!(failure.summary().contains("the connection was lost"), "{failure:?}");
 }
 
 #[test]
-fn mistakes_about_tls_have_a_next_step() {
+fn tls_errors_have_a_hint() {
     let addr = || "https://h:1".to_owned();
     let tls = |source| ConnectError::Tls { addr: addr(), source };
     let cases = [

@@ -14,7 +14,7 @@ use super::*;
 use fanfare_client::EventBuilder;
 
 #[test]
-fn the_secret_stays_the_same_and_is_private() {
+fn secret_is_reused_and_readable_only_by_its_owner() {
     let home = tempfile::tempdir().unwrap();
     let directory = home.path().join("fanfare");
     let first = stable_secret(Some(&directory)).unwrap();
@@ -25,7 +25,7 @@ fn the_secret_stays_the_same_and_is_private() {
 }
 
 #[test]
-fn a_damaged_secret_is_named_and_kept() {
+fn corrupt_secret_file_is_reported_and_not_overwritten() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join(SECRET_FILE);
     fs::write(&path, "whsec_short").unwrap();
@@ -35,7 +35,7 @@ fn a_damaged_secret_is_named_and_kept() {
 }
 
 #[test]
-fn events_are_forwarded_to_a_url_or_to_a_host_and_port() {
+fn forward_target_accepts_a_url_host_or_port() {
     for (text, url) in [
         ("http://localhost:3000/hook", "http://localhost:3000/hook"),
         ("https://x.test/", "https://x.test/"),
@@ -47,11 +47,11 @@ fn events_are_forwarded_to_a_url_or_to_a_host_and_port() {
         assert_eq!(forward_target(text).unwrap().as_str(), url);
     }
     for bad in ["", "http://", "ftp://x/", "/hook", "70000"] {
-        assert!(forward_target(bad).is_err(), "{bad} was taken");
+        assert!(forward_target(bad).is_err(), "{bad} should be rejected");
     }
 }
 
-/// Headers and body of each request, answered with `status`.
+/// Starts a server that responds with `status`. Returns its URL and a channel with each request's headers and body.
 async fn receiver(status: u16) -> (Url, mpsc::Receiver<(http::HeaderMap, Bytes)>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/hook?a=1", listener.local_addr().unwrap()).parse().unwrap();
@@ -80,7 +80,7 @@ fn event() -> CloudEvent {
 }
 
 #[tokio::test]
-async fn an_event_is_forwarded_signed_and_its_status_told() {
+async fn forwarding_signs_the_event_and_returns_the_status() {
     let (target, mut requests) = receiver(503).await;
     let secret = Secret::random();
     let forwarder = Forwarder::new(target, secret.clone()).unwrap();
@@ -96,7 +96,7 @@ async fn an_event_is_forwarded_signed_and_its_status_told() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_not_there_is_told_in_words() {
+async fn forwarding_reports_a_refused_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = format!("http://{}/", listener.local_addr().unwrap()).parse().unwrap();
     drop(listener);

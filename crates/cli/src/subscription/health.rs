@@ -14,19 +14,20 @@ use crate::{
     output::OutputRecord,
 };
 
-/// Stats in one call.
+/// The page size for listing subscription stats.
 const PAGE_SIZE: u32 = 1000;
 
 /// A subscription and the outcomes of its events.
 pub(crate) struct SubscriptionHealth {
     pub(crate) subscription: v1::Subscription,
-    /// The reason why they are not known, if they are not.
+    /// The stats, or the error that prevented fetching them.
     pub(crate) stats: Result<v1::SubscriptionStats, Status>,
     /// The time of the response.
     pub(crate) now: Timestamp,
 }
 
-/// The health of each of `subscriptions`, which are in order of their ids, without those that were deleted meanwhile.
+/// Returns the health of each subscription, omitting any that have been deleted in the meantime. `subscriptions` must
+/// be sorted by ID.
 pub(crate) async fn collect(
     client: &Client,
     subscriptions: Vec<v1::Subscription>,
@@ -44,7 +45,7 @@ pub(crate) async fn collect(
     subscriptions.into_iter().filter_map(health).collect()
 }
 
-/// The stats by subscription, at least of all whose ids are not above `last`.
+/// Returns stats by subscription ID, fetching pages until they cover all IDs up to and including `last`.
 async fn stats_up_to(client: &Client, last: &str) -> Result<BTreeMap<String, v1::SubscriptionStats>, Status> {
     let (mut all, mut page_token) = (BTreeMap::new(), String::new());
     loop {
@@ -72,7 +73,7 @@ impl SubscriptionHealth {
         self.stats.as_ref().is_ok_and(|stats| stats.state() == DeliveryState::NodePaused)
     }
 
-    /// Milliseconds until the oldest pending event exceeds the retention.
+    /// Returns the milliseconds until the oldest pending event exceeds the retention period.
     pub(crate) fn until_loss(&self) -> Option<i64> {
         millis_until(self.stats.as_ref().ok()?.first_loss_time.as_ref(), self.now)
     }
@@ -84,7 +85,7 @@ impl SubscriptionHealth {
         })
     }
 
-    /// Since when, how much, how old, how long until the first loss.
+    /// Returns the `SINCE`, `PENDING`, `OLDEST` and `EXPIRES` cells.
     fn cells(&self) -> [String; 4] {
         let Ok(stats) = &self.stats else { return Default::default() };
         let since = millis_until(stats.failing_since_time.as_ref(), self.now);
@@ -110,7 +111,7 @@ impl SubscriptionHealth {
     }
 }
 
-/// A line of `subscription list`.
+/// A row of `fanfare subscription list`.
 impl OutputRecord for SubscriptionHealth {
     const COLUMNS: &'static [&'static str] =
         &["ID", "NAME", "SINK", "TYPES", "STATE", "SINCE", "PENDING", "OLDEST", "EXPIRES", "DESCRIPTION"];
@@ -141,7 +142,7 @@ impl OutputRecord for SubscriptionHealth {
     }
 }
 
-/// A line of `fanfare status`.
+/// A row of `fanfare status`.
 pub(crate) struct StatusLine(pub(crate) SubscriptionHealth);
 
 impl OutputRecord for StatusLine {
@@ -174,7 +175,7 @@ impl OutputRecord for StatusLine {
     }
 }
 
-/// The state in words.
+/// Describes the delivery state, including the number of blocked keys.
 pub(super) fn state(stats: &v1::SubscriptionStats) -> String {
     let word = match stats.state() {
         DeliveryState::Unspecified => "unknown",
@@ -194,7 +195,7 @@ pub(super) fn state(stats: &v1::SubscriptionStats) -> String {
     }
 }
 
-/// Age of the oldest pending event.
+/// Formats the age of the oldest pending event.
 pub(super) fn oldest_age(stats: &v1::SubscriptionStats, now: Timestamp) -> Option<String> {
     let until = millis_until(stats.oldest_pending_time.as_ref(), now)?;
     Some(span(until.min(0).unsigned_abs()))
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn outage_is_told_with_its_age_and_the_time_to_the_first_loss() {
+    fn outage_shows_its_age_and_the_time_until_expiry() {
         let now = Timestamp::from_second(1_700_000_000).unwrap();
         let down = v1::SubscriptionStats {
             pending: 303,
@@ -268,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn quiet_subscription_needs_no_attention() {
+    fn idle_subscription_needs_no_attention() {
         let now = Timestamp::from_second(1_700_000_000).unwrap();
         let quiet = v1::SubscriptionStats { state: DeliveryState::Active.into(), ..Default::default() };
         let mut line = StatusLine(health(now, quiet));

@@ -15,7 +15,7 @@ pub(super) async fn run(id: String, session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The stats of the subscription `id`.
+/// Fetches a subscription's stats.
 pub(super) async fn get(id: &str, session: &Session) -> Result<v1::SubscriptionStats, Failure> {
     let attempted = format!("get the stats of subscription {id}");
     let request = v1::GetSubscriptionStatsRequest { id: id.to_owned() };
@@ -27,15 +27,15 @@ pub(super) async fn get(id: &str, session: &Session) -> Result<v1::SubscriptionS
     found.stats.ok_or_else(|| Failure::incomplete(&attempted))
 }
 
-/// Advice where the whole node is paused.
+/// The message shown when delivery is paused for the whole node.
 pub(crate) const NODE_PAUSED: &str = "delivery is paused on this node because it was started with --paused or from a copied data directory. Events are queued and are not dead-lettered in the meantime. To resume, restart the node without --paused, or with --accept-copy";
 
-/// Dead letters that were neither redriven nor purged. Retention may have removed some of them.
+/// Returns the number of dead letters that were neither redriven nor purged. Some of them may have expired.
 pub(crate) fn listed_letters(stats: &v1::SubscriptionStats) -> u64 {
     stats.dead_lettered.saturating_sub(stats.redriven + stats.purged)
 }
 
-/// Advice for the reader, if there is anything to do.
+/// Prints advice to stderr if the subscription needs attention.
 fn explain(id: &str, stats: &v1::SubscriptionStats, now: Timestamp) {
     if !stats.draining_sink_id.is_empty() {
         let sink = &stats.draining_sink_id;

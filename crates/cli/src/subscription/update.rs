@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_given_is_changed() {
+    fn update_mask_contains_only_the_given_fields() {
         let paths = |change| {
             let arguments = UpdateSubscriptionArguments { id: "DF1".to_owned(), change };
             request(arguments).update_mask.unwrap().paths
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn deleting_tells_what_is_pending() {
+    fn delete_reports_pending_events() {
         let now = Timestamp::from_second(1_700_000_061).unwrap();
         let oldest_pending_time = Some(prost_types::Timestamp { seconds: 1_700_000_000, nanos: 0 });
         let stats = v1::SubscriptionStats { pending: 336, oldest_pending_time, ..Default::default() };
