@@ -158,7 +158,7 @@ impl ProducerStream {
         };
         let responses = timeout(client.timeout(), connected)
             .await
-            .map_err(|_| Status::deadline_exceeded("no answer when opening the stream"))??
+            .map_err(|_| Status::deadline_exceeded("timed out opening the stream"))??
             .into_inner();
         Ok(Self { requests, responses, window_events: None, is_closing: false })
     }
@@ -368,7 +368,7 @@ async fn answer(
         Ok(Ok(Some(response))) => Ok(response),
         Ok(Ok(None)) => Err(Status::unavailable("the node ended the stream")),
         Ok(Err(status)) => Err(status),
-        Err(_) => Err(Status::deadline_exceeded("no answer on the stream")),
+        Err(_) => Err(Status::deadline_exceeded("timed out waiting for a response on the stream")),
     }
 }
 
