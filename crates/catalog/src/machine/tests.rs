@@ -62,7 +62,7 @@ fn unknown_entries_fail_without_changing_the_state() {
     let index = before.applied_index() + 1;
     for (kind, stored, expected) in [
         (COMMAND, br#"{"v":10}"#.as_slice(), "the command requires format version 10"),
-        (9, b"{}", "the command is of the unknown kind 9"),
+        (9, b"{}", "the command has unknown kind 9"),
     ] {
         let (mut machine, _shown) = begin(&before);
         let refused = machine.apply(&frame(index, kind, stored), ApplyMode::Live);
