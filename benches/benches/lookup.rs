@@ -35,9 +35,9 @@ const BUSY_ACCOUNTS: u64 = 100;
 const INDEX: &str = "keys";
 const INDEXED_WITHIN: Duration = Duration::from_secs(60);
 
-struct Noon;
+struct FixedClock;
 
-impl Clock for Noon {
+impl Clock for FixedClock {
     fn unix_ms(&self) -> u64 {
         43_200_000
     }
@@ -72,7 +72,7 @@ async fn open(store: &Store) -> Partition {
     // Keep the dedup window tiny so that almost no lookup is served from memory.
     let limits =
         MemoryLimits { dedup_bytes_max: 64 << 10, queue_bytes_max: 64 << 20, read_cache_bytes_max: 4 << 20 };
-    let host = Host::without_peers(store.clone(), Environment::system().with_clock(Arc::new(Noon)));
+    let host = Host::without_peers(store.clone(), Environment::system().with_clock(Arc::new(FixedClock)));
     let budgets = Budgets::new(limits, 1);
     let alone = PartitionReplica::alone(ID, ReplicaId(1), &host);
     let partition = Partition::open(alone, &host, options, &budgets, TaskTracker::new());
@@ -146,11 +146,11 @@ fn lookup(criterion: &mut Criterion) {
 
     let mut group = criterion.benchmark_group("1 GiB of events of 1 KiB, 100 accounts");
     group.sample_size(20);
-    let mut find = |name: &str, event: u64, account: AccountId, is_there: bool| {
+    let mut find = |name: &str, event: u64, account: AccountId, exists: bool| {
         group.bench_function(name, |bencher| {
             bencher.iter(|| {
                 let found = runtime.block_on(partition.find(account, id(event))).expect("find");
-                assert_eq!(black_box(found).is_some(), is_there);
+                assert_eq!(black_box(found).is_some(), exists);
             });
         });
     };
@@ -177,19 +177,19 @@ fn lookup(criterion: &mut Criterion) {
     group.sample_size(10).throughput(Throughput::Elements(EVENTS));
     group.bench_function("1 GiB of events of 1 KiB", |bencher| {
         bencher.iter_custom(|rounds| {
-            let mut spent = Duration::ZERO;
+            let mut elapsed = Duration::ZERO;
             for _ in 0..rounds {
                 remove_indexes(&log_directory);
                 let store = fanfare_benches::store(directory.path(), 0).expect("a store");
                 let partition = runtime.block_on(open(&store));
                 let began = Instant::now();
                 wait_until_indexed(&log_directory);
-                spent += began.elapsed();
+                elapsed += began.elapsed();
                 runtime.block_on(partition.shutdown());
                 drop(partition);
                 store.close();
             }
-            spent
+            elapsed
         });
     });
     group.finish();

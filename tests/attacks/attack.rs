@@ -214,8 +214,10 @@ impl Attacker {
                 publish_batch(client, number).await?;
             }
         }
-        let (schema, data) =
-            attack.documents(content).map(|made| (made.schema.to_string(), made.data)).unwrap_or_default();
+        let (schema, data) = attack
+            .documents(content)
+            .map(|generated| (generated.schema.to_string(), generated.data))
+            .unwrap_or_default();
         Ok(Self { attack, content, clients, address, data, schema, subscription, _hanging: hanging })
     }
 
@@ -249,8 +251,8 @@ impl Attacker {
                 self.validate(client, number).await
             }
             Attack::Connections => {
-                let greeted = (0..CONNECTIONS_PER_ATTEMPT).map(|_| self.greet());
-                let streams = try_join_all(greeted).await?;
+                let connecting = (0..CONNECTIONS_PER_ATTEMPT).map(|_| self.open_http2());
+                let streams = try_join_all(connecting).await?;
                 if is_hostile {
                     let closed = streams.into_iter().map(|mut stream| async move {
                         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.ok()
@@ -314,7 +316,7 @@ impl Attacker {
     }
 
     /// Opens an unauthenticated connection and waits until the node responds on it.
-    async fn greet(&self) -> anyhow::Result<TcpStream> {
+    async fn open_http2(&self) -> anyhow::Result<TcpStream> {
         let mut stream = TcpStream::connect(self.address.trim_start_matches("http://")).await?;
         stream.write_all(PREFACE).await?;
         stream.read_u8().await?;

@@ -66,8 +66,8 @@ impl Bystander {
             published.len()
         );
         let mut latencies = Latencies { control, ..Latencies::default() };
-        for (name, due, answered) in published {
-            latencies.publish.push(answered);
+        for (name, due, latency) in published {
+            latencies.publish.push(latency);
             latencies.delivery.push(accepted.get(&name).context("accepted")?.saturating_sub(due));
         }
         Ok(latencies)

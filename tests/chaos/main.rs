@@ -15,9 +15,9 @@ use fanfare_proto::v1::{DeliverySettings, Sink, WebhookSink, sink::Kind};
 use fanfare_testkit::eventually;
 use fanfare_tests::{
     client::{Client, assert_accounted},
-    dice::Dice,
     node::Node,
     receivers::{Behaviour, Receivers, SINK_TIMEOUT},
+    rng::SharedRng,
 };
 use tokio::{
     sync::watch,
@@ -74,7 +74,7 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
             published: account.published.clone(),
             clients: account.clients.subscribe(),
             receivers: receivers.clone(),
-            dice: Dice::new(plan.seed.wrapping_add(number as u64)),
+            rng: SharedRng::new(plan.seed.wrapping_add(number as u64)),
             events: plan.events,
         };
         producers.spawn(producer.run(stopped.clone()));
@@ -94,13 +94,13 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
         }
         anyhow::Ok(polls)
     };
-    let lives = async {
+    let incarnations = async {
         kill_repeatedly(plan, &mut node, &accounts, &receivers).await?;
         reach(&accounts, plan.events * ACCOUNTS).await?;
         wait_for_dead_letters(plan, &accounts).await
     };
     let events = async {
-        let (silences, ()) = tokio::try_join!(stops.run(to_stop), lives)?;
+        let (silences, ()) = tokio::try_join!(stops.run(to_stop), incarnations)?;
         stop.send_replace(true);
         while let Some(producer) = producers.join_next().await {
             producer??;
@@ -135,7 +135,7 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
 
 /// Checks that the node's own accounting check reports no gap.
 async fn check_no_gap(node: &Node) -> anyhow::Result<()> {
-    let (_, metrics) = node.ask_admin("/metrics").await?;
+    let (_, metrics) = node.admin_get("/metrics").await?;
     let gaps = Vec::from_iter(
         metrics.lines().filter(|line| line.starts_with("fanfare_subscription_accounting_gap{")),
     );
@@ -204,8 +204,8 @@ async fn kill_repeatedly(
 ) -> anyhow::Result<()> {
     for events in &plan.kills {
         reach(accounts, *events).await?;
-        node.kill_after(Duration::from_millis(plan.dice.below(KILL_DELAY_MS))).await?;
-        receivers.begin_life().await?;
+        node.kill_after(Duration::from_millis(plan.rng.below(KILL_DELAY_MS))).await?;
+        receivers.begin_incarnation().await?;
         node.restart().await?;
         for account in accounts {
             account.clients.send_replace(connect(node, &account.key).await?);
@@ -239,9 +239,9 @@ async fn wait_for_dead_letters(plan: &Plan, accounts: &[Account]) -> anyhow::Res
         eventually("all rejected events to be dead-lettered", DEADLINE, async || {
             let published = account.published.count();
             ensure!(published >= plan.events, "{published} of {} are published", plan.events);
-            let refused = account.published.rejected_by(BEHAVIOURS[rejects]) as u64;
+            let rejected_count = account.published.rejected_by(BEHAVIOURS[rejects]) as u64;
             let stats = account.client().stats(&account.subscriptions[rejects]).await?;
-            ensure!(stats.dead_lettered == refused, "{refused} were rejected: {stats:?}");
+            ensure!(stats.dead_lettered == rejected_count, "{rejected_count} were rejected: {stats:?}");
             Ok(())
         })
         .await?;

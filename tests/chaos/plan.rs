@@ -2,7 +2,7 @@
 
 use std::{fmt, time::SystemTime};
 
-use fanfare_tests::{dice::Dice, receivers::Behaviour, variables::number};
+use fanfare_tests::{receivers::Behaviour, rng::SharedRng, variables::number};
 
 pub(crate) const EVENT_TYPE: &str = "test.chaos.happened";
 /// The number of accounts. Each has its own partition.
@@ -43,7 +43,7 @@ pub(crate) struct Plan {
     pub(crate) events: usize,
     /// The total number of acknowledged events at which each kill happens, in ascending order.
     pub(crate) kills: Vec<usize>,
-    pub(crate) dice: Dice,
+    pub(crate) rng: SharedRng,
 }
 
 impl Plan {
@@ -52,11 +52,11 @@ impl Plan {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
         let seed = number("FANFARE_CHAOS_SEED", now.as_secs())?;
         let events = usize::try_from(number("FANFARE_CHAOS_EVENTS", 9_000)?)? / ACCOUNTS;
-        let dice = Dice::new(seed);
-        let kills = (0..number("FANFARE_CHAOS_KILLS", 4)?).map(|_| dice.below((events * ACCOUNTS) as u64));
+        let rng = SharedRng::new(seed);
+        let kills = (0..number("FANFARE_CHAOS_KILLS", 4)?).map(|_| rng.below((events * ACCOUNTS) as u64));
         let mut kills = kills.map(usize::try_from).collect::<Result<Vec<_>, _>>()?;
         kills.sort_unstable();
-        Ok(Self { seed, events, kills, dice })
+        Ok(Self { seed, events, kills, rng })
     }
 }
 

@@ -11,9 +11,9 @@ use fanfare_proto::cloudevents::v1::CloudEvent;
 use fanfare_testkit::eventually;
 use fanfare_tests::{
     client::{Client, event},
-    dice::Dice,
     ledger::EventName,
     receivers::{Behaviour, Receivers},
+    rng::SharedRng,
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -46,7 +46,7 @@ pub(crate) struct Producer {
     pub(crate) published: Arc<Published>,
     pub(crate) clients: watch::Receiver<Client>,
     pub(crate) receivers: Arc<Receivers>,
-    pub(crate) dice: Dice,
+    pub(crate) rng: SharedRng,
     /// The planned number of events. After that, the producer slows to a trickle and skips the rejected key.
     pub(crate) events: usize,
 }
@@ -87,7 +87,7 @@ impl Producer {
             let is_trickle = self.published.count() >= self.events;
             let percent = if is_trickle { TRICKLE_PERCENT } else { KEYS_PERCENT };
             let mut names = Vec::new();
-            for key in (u32::from(is_trickle)..KEYS).filter(|_| self.dice.happens(percent)) {
+            for key in (u32::from(is_trickle)..KEYS).filter(|_| self.rng.chance(percent)) {
                 let number = &mut next[key as usize];
                 names.push(EventName { key, number: *number });
                 *number += 1;

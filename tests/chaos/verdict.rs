@@ -52,8 +52,12 @@ impl FinalState {
         ledger.check_order()?;
         ledger.check_dead_letters(&dead)?;
         let repeats_max = ledger.check_repeats(WINDOW * published.partitions())?;
-        let refused = published.rejected_by(*behaviour);
-        ensure!(dead.len() == refused, "{} dead letters for {refused} rejected events", dead.len());
+        let rejected_count = published.rejected_by(*behaviour);
+        ensure!(
+            dead.len() == rejected_count,
+            "{} dead letters for {rejected_count} rejected events",
+            dead.len()
+        );
         ensure!(
             dead_letters.len() == dead.len(),
             "{} dead letters for {} distinct events",

@@ -80,9 +80,9 @@ class Forgery(unittest.TestCase):
         self.assertEqual(self.canaries.dialled, [PUBLIC] * len(KINDS))
         for host in hosts():
             for kind in KINDS:
-                made = self.node.run("sink", "create", *kind, f"http://{host}:{PORT}")
-                if made.returncode == 0:
-                    self.node.run("sink", "test", json.loads(made.stdout)["id"])
+                created = self.node.run("sink", "create", *kind, f"http://{host}:{PORT}")
+                if created.returncode == 0:
+                    self.node.run("sink", "test", json.loads(created.stdout)["id"])
                 self.assertEqual(self.canaries.dialled[len(KINDS) :], [], f"{kind[0]} to {host}")
         # Simulate DNS rebinding: a name that has already passed the check now resolves to a private address.
         self.names.write_text("169.254.169.254 public.test\n")

@@ -16,7 +16,7 @@ import time
 
 from twilio.rest import Client
 
-PROGRAM = os.environ["FANFARE_BINARY"]
+BINARY = os.environ["FANFARE_BINARY"]
 DEADLINE_SECONDS = 60
 LOOPBACK = {"FANFARE_DELIVERY__ALLOW_CIDRS": '["127.0.0.1/32"]'}
 
@@ -24,13 +24,13 @@ Request = collections.namedtuple("Request", "path headers body")
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
-    """Responds with 500 to `/refuse`, with 400 to `/reject`, and with 200 to everything else."""
+    """Responds with 500 to `/fail`, with 400 to `/reject`, and with 200 to everything else."""
 
     def do_POST(self):
         body = self.rfile.read(int(self.headers["content-length"] or 0)).decode()
         self.server.requests.put(Request(self.path, self.headers, body))
-        self.server.answers.wait(DEADLINE_SECONDS)
-        self.send_response(500 if self.path.startswith("/refuse") else 400 if self.path == "/reject" else 200)
+        self.server.responding.wait(DEADLINE_SECONDS)
+        self.send_response(500 if self.path.startswith("/fail") else 400 if self.path == "/reject" else 200)
         self.send_header("content-length", "0")
         self.end_headers()
 
@@ -45,8 +45,8 @@ class Receiver(http.server.ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.url, self.requests = f"http://127.0.0.1:{self.server_port}", queue.Queue()
         # Responses are delayed until this event is set.
-        self.answers = threading.Event()
-        self.answers.set()
+        self.responding = threading.Event()
+        self.responding.set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def __exit__(self, *_):
@@ -74,17 +74,17 @@ class Node(contextlib.AbstractContextManager):
             "FANFARE_LIMITS__CHANGES__BURST": "100000",
             **settings,
         }
-        self.found()
+        self.bootstrap()
 
-    def found(self):
+    def bootstrap(self):
         with open(self.folder / "log", "w") as log:
-            made = json.loads(subprocess.check_output([PROGRAM, "init", "-o", "json"], env=self.environment, stderr=log))
-        self.account, self.key = made["account"], made["key"]
+            created = json.loads(subprocess.check_output([BINARY, "init", "-o", "json"], env=self.environment, stderr=log))
+        self.account, self.key = created["account"], created["key"]
         self.start({})
 
     def start(self, settings):
         with open(self.folder / "log", "a") as log:
-            self.process = subprocess.Popen([PROGRAM, "serve"], env=self.environment | settings, stdout=log, stderr=log)
+            self.process = subprocess.Popen([BINARY, "serve"], env=self.environment | settings, stdout=log, stderr=log)
         eventually(lambda: is_open(self.port) or self.process.poll() is not None)
         assert self.process.poll() is None, (self.folder / "log").read_text()
 
@@ -98,7 +98,7 @@ class Node(contextlib.AbstractContextManager):
 
     def run(self, *arguments, key=None):
         environment = {**os.environ, "FANFARE_ADDR": self.url, "FANFARE_KEY": key or self.key}
-        return subprocess.run([PROGRAM, *arguments, "-o", "json"], env=environment, capture_output=True, text=True)
+        return subprocess.run([BINARY, *arguments, "-o", "json"], env=environment, capture_output=True, text=True)
 
     def fanfare(self, *arguments, key=None):
         """Runs a command and returns the first record that it prints, or None."""
@@ -116,11 +116,11 @@ class Node(contextlib.AbstractContextManager):
 class Cluster(Node):
     """A three-node cluster. Clients connect to the first node, which is drained and so never leads."""
 
-    def found(self):
+    def bootstrap(self):
         self.peers, self.others = sorted(f"127.0.0.1:{free_port()}" for _ in range(3)), {}
         self.environment |= {"FANFARE_CLUSTER__INITIAL_PEERS": json.dumps(self.peers), "FANFARE_PUBLISH__PARTITIONS": "2"}
         self.environment["FANFARE_ENCRYPTION_KEYS"] = base64.b64encode(os.urandom(32)).decode()
-        self.start(self.place(1))
+        self.start(self.member_settings(1))
         for number in 2, 3:
             self.start_other(number)
         eventually(lambda: "created the first account" in (self.folder / "log").read_text())
@@ -128,14 +128,14 @@ class Cluster(Node):
         self.account = self.fanfare("account", "list")["id"]
         self.fanfare("cluster", "drain", "1")
 
-    def place(self, number):
+    def member_settings(self, number):
         address, directory = self.peers[number - 1], str(self.folder / str(number))
         return {"FANFARE_NODE__DATA_DIR": directory, "FANFARE_LISTEN__PEERS": address, "FANFARE_CLUSTER__ADDRESS": address}
 
     def start_other(self, number):
-        environment = self.environment | self.place(number) | {"FANFARE_LISTEN__GRPC": "127.0.0.1:0"}
+        environment = self.environment | self.member_settings(number) | {"FANFARE_LISTEN__GRPC": "127.0.0.1:0"}
         with open(self.folder / f"log-{number}", "w") as log:
-            self.others[number] = subprocess.Popen([PROGRAM, "serve"], env=environment, stdout=log, stderr=log)
+            self.others[number] = subprocess.Popen([BINARY, "serve"], env=environment, stdout=log, stderr=log)
 
     def fail_over(self):
         """Kills each node that can lead, in turn, and restarts it once the other has taken over."""

@@ -29,7 +29,7 @@ class Leaks(unittest.TestCase):
         secrets = {name: f"{os.urandom(12).hex()}+{os.urandom(4).hex()}" for name in names}
         with Receiver() as receiver, Node({**LOOPBACK, "FANFARE_TELEMETRY__LOG": "trace", **settings}) as node:
             secrets["auth token"] = node.fanfare("key", "create", "--role", "admin", "--signs-webhooks")["secret"][-64:]
-            url = f"http://user:{secrets['password']}@127.0.0.1:{receiver.server_port}/refuse?key={secrets['parameter']}"
+            url = f"http://user:{secrets['password']}@127.0.0.1:{receiver.server_port}/fail?key={secrets['parameter']}"
             create = ["sink", "create", "webhook", "--url", url, "--header", f"x-key: {secrets['header']}"]
             webhook = node.fanfare(*create, "--twilio-auth-token", secrets["token"])
             secrets["signing secret"] = webhook["webhook"]["signingSecret"]
@@ -43,20 +43,20 @@ class Leaks(unittest.TestCase):
             node.fanfare("trigger", "paid")
             eventually(lambda: node.fanfare("errors") and node.fanfare("attempts", "--sink", segment["id"]))
             commands = ["sink list", "key list", "status", "attempts", "errors", "audit"]
-            places = {command: node.run(*command.split()).stdout.encode() for command in commands}
-            places["failed test"] = node.run("sink", "test", webhook["id"]).stderr.encode()
-            places["refusal"] = node.run("sink", "create", "webhook", "--url", url.replace("http", "ftp")).stderr.encode()
-            places["REST"] = repr([sink.sink_configuration for sink in node.twilio().sinks.list()]).encode()
-            self.assertTrue(all(places.values()))
+            locations = {command: node.run(*command.split()).stdout.encode() for command in commands}
+            locations["failed test"] = node.run("sink", "test", webhook["id"]).stderr.encode()
+            locations["rejection"] = node.run("sink", "create", "webhook", "--url", url.replace("http", "ftp")).stderr.encode()
+            locations["REST"] = repr([sink.sink_configuration for sink in node.twilio().sinks.list()]).encode()
+            self.assertTrue(all(locations.values()))
             for changed in restarts:
                 node.stop()
                 node.start(changed)
                 self.assertEqual(len(node.twilio().sinks.list()), 3)
                 node.fanfare("sink", "update", segment["id"], "--description", os.urandom(4).hex())
             node.stop()
-            places.update((str(path), path.read_bytes().rstrip(b"\0")) for path in node.folder.rglob("*") if path.is_file())
+            locations.update((str(path), path.read_bytes().rstrip(b"\0")) for path in node.folder.rglob("*") if path.is_file())
         forms = [(name, form) for name, secret in secrets.items() for form in encodings(secret)]
-        return {(name, place) for name, form in forms for place, text in places.items() if form in text}
+        return {(name, location) for name, form in forms for location, text in locations.items() if form in text}
 
     def test_encrypted_node_leaks_no_secrets(self):
         self.assertEqual(self.leaks(self.encrypted(os.urandom(32))), set())
@@ -72,4 +72,4 @@ class Leaks(unittest.TestCase):
     def test_unencrypted_secrets_appear_only_in_catalog(self):
         found = self.leaks({})
         self.assertEqual(len({name for name, _ in found}), 9)
-        self.assertEqual({place for _, place in found if "catalog" not in place}, set())
+        self.assertEqual({location for _, location in found if "catalog" not in location}, set())

@@ -28,7 +28,7 @@ class TwilioLibrary(unittest.TestCase):
         for name in ["com.acme.order.paid", "com.acme.order.sent"]:
             cls.fanfare("type", "create", name, "--schema", "Order.Paid")
 
-    def refused(self, status, code, call):
+    def assert_rejected(self, status, code, call):
         with self.assertRaises(TwilioRestException) as raised:
             call()
         self.assertEqual((raised.exception.status, raised.exception.code), (status, code), raised.exception.msg)
@@ -44,7 +44,7 @@ class TwilioLibrary(unittest.TestCase):
         self.assertEqual(schema.versions(1).fetch().raw, version.raw)
         with urllib.request.urlopen(version.raw) as document:
             self.assertEqual(json.load(document), SCHEMA)
-        self.refused(404, 91104, self.events.event_types("com.acme.none").fetch)
+        self.assert_rejected(404, 91104, self.events.event_types("com.acme.none").fetch)
 
     def test_sinks(self):
         sinks = self.events.sinks
@@ -54,29 +54,29 @@ class TwilioLibrary(unittest.TestCase):
         self.assertEqual(sinks(sink.sid).fetch().description, "Renamed")
         self.assertIn(sink.sid, [listed.sid for listed in sinks.list(in_use=False, status="active")])
         self.assertTrue(sinks(sink.sid).delete())
-        self.refused(404, 91001, sinks(sink.sid).fetch)
-        self.refused(400, 91000, lambda: sinks.create(description="x", sink_configuration={}, sink_type="webhook"))
+        self.assert_rejected(404, 91001, sinks(sink.sid).fetch)
+        self.assert_rejected(400, 91000, lambda: sinks.create(description="x", sink_configuration={}, sink_type="webhook"))
 
     def test_sink_test_and_validation(self):
-        made = []
+        created = []
         with Receiver() as receiver:
-            for path in ["take", "refuse"]:
+            for path in ["accept", "fail"]:
                 hook = {"destination": f"{receiver.url}/{path}"}
-                made.append(self.events.sinks.create(path, hook, "webhook").sid)
-            taking, refusing = map(self.events.sinks, made)
-            self.assertEqual(taking.sink_test.create().result, "submitted")
+                created.append(self.events.sinks.create(path, hook, "webhook").sid)
+            accepting, failing = map(self.events.sinks, created)
+            self.assertEqual(accepting.sink_test.create().result, "submitted")
             event = json.loads(receiver.next().body)
             self.assertEqual(event["type"], "com.twilio.eventstreams.test-event")
-            self.assertEqual(taking.sink_validate.create(test_id=event["data"]["test_id"]).result, "valid")
-            self.refused(400, 93101, refusing.sink_test.create)
-        for sink in taking, refusing:
+            self.assertEqual(accepting.sink_validate.create(test_id=event["data"]["test_id"]).result, "valid")
+            self.assert_rejected(400, 93101, failing.sink_test.create)
+        for sink in accepting, failing:
             sink.delete()
 
     def test_requests_are_signed_with_the_auth_token(self):
         account = self.fanfare("account", "create", "signing")["id"]
         create = ["key", "create", "--role", "admin", "--signs-webhooks"]
-        made = self.fanfare(*create, "--account", account)
-        sinks = self.node.twilio(account, made["secret"]).sinks
+        created = self.fanfare(*create, "--account", account)
+        sinks = self.node.twilio(account, created["secret"]).sinks
         with Receiver() as receiver:
 
             def is_valid(token, request, added=""):
@@ -87,16 +87,16 @@ class TwilioLibrary(unittest.TestCase):
                 sid = sinks.create("Signed", {"destination": f"{receiver.url}/take?of=mine", "method": method}, "webhook").sid
                 sinks(sid).sink_test.create()
                 request = receiver.next()
-                self.assertTrue(is_valid(made["secret"], request))
-            self.assertFalse(is_valid(made["secret"], request, added=" "))
+                self.assertTrue(is_valid(created["secret"], request))
+            self.assertFalse(is_valid(created["secret"], request, added=" "))
             # The old token keeps signing until it is revoked, which gives receivers time to switch.
-            rotated = self.fanfare("key", "rotate", made["apiKey"]["id"])
+            rotated = self.fanfare("key", "rotate", created["apiKey"]["id"])
             sinks(sid).sink_test.create()
-            self.assertTrue(is_valid(made["secret"], receiver.next()))
-            self.fanfare("key", "revoke", made["apiKey"]["id"])
+            self.assertTrue(is_valid(created["secret"], receiver.next()))
+            self.fanfare("key", "revoke", created["apiKey"]["id"])
             self.node.twilio(account, rotated["secret"]).sinks(sid).sink_test.create()
             request = receiver.next()
-            self.assertFalse(is_valid(made["secret"], request))
+            self.assertFalse(is_valid(created["secret"], request))
             self.assertTrue(is_valid(rotated["secret"], request))
 
     def test_delivery_error_is_published_as_error_log_event(self):
@@ -105,27 +105,27 @@ class TwilioLibrary(unittest.TestCase):
         account = self.fanfare("account", "create", "failing")["id"]
         key = self.fanfare("key", "create", "--role", "admin", "--account", account)["secret"]
         events = self.node.twilio(account, key)
-        with Receiver() as failing, Receiver() as alarmed:
-            for url, name in [(alarmed.url, logged), (f"{failing.url}/refuse", sent)]:
+        with Receiver() as failing, Receiver() as alerts:
+            for url, name in [(alerts.url, logged), (f"{failing.url}/fail", sent)]:
                 sink = events.sinks.create("A hook", {"destination": url}, "webhook")
                 events.subscriptions.create(name, sink.sid, [{"type": name, "schema_version": 2}])
             self.fanfare("trigger", sent, key=key)
-            data = json.loads(alarmed.next().body)["data"]
+            data = json.loads(alerts.next().body)["data"]
             self.assertEqual((data["error_code"], data["account_sid"], data["service_sid"]), ("91306", account, sink.sid))
 
     def test_subaccount_has_its_own_sink_limit(self):
         account = self.fanfare("account", "create", "child", "--parent", self.node.account)["id"]
         sinks = self.node.twilio(account, self.fanfare("key", "create", "--role", "admin", "--account", account)["secret"]).sinks
-        made = [sinks.create("One of many", HOOK, "webhook") for _ in range(100)]
-        self.refused(400, 91003, lambda: sinks.create("Too many", HOOK, "webhook"))
-        self.refused(404, 91001, self.events.sinks(made[0].sid).fetch)
+        created = [sinks.create("One of many", HOOK, "webhook") for _ in range(100)]
+        self.assert_rejected(400, 91003, lambda: sinks.create("Too many", HOOK, "webhook"))
+        self.assert_rejected(404, 91001, self.events.sinks(created[0].sid).fetch)
 
     def test_pagination(self):
-        made = {self.events.sinks.create("One of many", HOOK, "webhook").sid for _ in range(7)}
+        created = {self.events.sinks.create("One of many", HOOK, "webhook").sid for _ in range(7)}
         listed = [sink.sid for sink in self.events.sinks.stream(page_size=3)]
         self.assertEqual(len(listed), len(set(listed)))
-        self.assertLessEqual(made, set(listed))
-        for sid in made:
+        self.assertLessEqual(created, set(listed))
+        for sid in created:
             self.events.sinks(sid).delete()
 
     def test_subscriptions(self):
@@ -139,13 +139,13 @@ class TwilioLibrary(unittest.TestCase):
         self.assertEqual(one.subscribed_events("com.acme.order.sent").update(schema_version=1).schema_version, 1)
         self.assertEqual(len(one.subscribed_events.list()), 2)
         self.assertTrue(one.subscribed_events("com.acme.order.sent").delete())
-        self.refused(400, 91007, self.events.sinks(sink.sid).delete)
+        self.assert_rejected(400, 91007, self.events.sinks(sink.sid).delete)
         self.assertTrue(one.delete())
         self.assertTrue(self.events.sinks(sink.sid).delete())
-        self.refused(404, 91102, one.fetch)
+        self.assert_rejected(404, 91102, one.fetch)
 
     def test_key_id_works_as_username(self):
         identifier, secret = self.node.key.split("_")[-2:]
         self.assertEqual(self.node.twilio(f"SK{identifier}", secret).sinks.list(limit=1), self.events.sinks.list(limit=1))
-        stranger = self.node.twilio(f"SK{identifier}", "0" * 64)
-        self.refused(401, 20003, stranger.event_types("com.acme.order.paid").fetch)
+        unauthorized = self.node.twilio(f"SK{identifier}", "0" * 64)
+        self.assert_rejected(401, 20003, unauthorized.event_types("com.acme.order.paid").fetch)

@@ -33,7 +33,7 @@ async fn change_is_audited_once_despite_immediate_failover() -> anyhow::Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn attempts_and_expiry_warning_are_readable_with_one_node_down() -> anyhow::Result<()> {
-    let receiver = fanfare_testkit::Receiver::answering(503).await;
+    let receiver = fanfare_testkit::Receiver::with_status(503).await;
     let mut cluster =
         Cluster::start(&[&SETTINGS[..], &[("FANFARE_STORAGE__RETENTION", "8s")]].concat()).await?;
     let key = cluster.key()?;
@@ -48,7 +48,7 @@ async fn attempts_and_expiry_warning_are_readable_with_one_node_down() -> anyhow
             let attempt =
                 logs.list_attempts(request).await?.into_inner().attempts.pop().context("an attempt")?;
             ensure!(
-                attempt.http_status == 503 && attempt.answer.is_empty(),
+                attempt.http_status == 503 && attempt.response_body.is_empty(),
                 "expected status 503 and no response body from a private address: {attempt:?}"
             );
             let errors = logs.list_errors(ListErrorsRequest::default()).await?.into_inner().errors;

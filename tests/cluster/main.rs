@@ -14,7 +14,7 @@ use fanfare_tests::{
     acknowledged::{Producers, check_delivered, check_order, check_settled, check_stored},
     client::{Client, event},
     cluster::Cluster,
-    node::program,
+    node::binary,
     receiver::Receiver,
     segments::{damage_after, segments_with},
     variables::number,
@@ -60,18 +60,18 @@ async fn every_node_accepts_requests_and_sees_changes_from_other_nodes() -> anyh
     let cluster = Cluster::start(&SETTINGS).await?;
     let key = cluster.key()?;
     let clients = clients(&cluster, &key).await?;
-    for (maker, client) in clients.iter().enumerate() {
-        let event_type = format!("{EVENT_TYPE}.{maker}");
+    for (creator, client) in clients.iter().enumerate() {
+        let event_type = format!("{EVENT_TYPE}.{creator}");
         let subscription = client.subscribe(&event_type, &receiver.url()).await?;
         for other in &clients {
             ensure!(
                 other.stats(&subscription).await?.matched == 0,
-                "the subscription created on node {maker} should be empty"
+                "the subscription created on node {creator} should be empty"
             );
             ensure!(!other.pause(&subscription).await?, "every partition should have applied the pause");
             ensure!(!other.resume(&subscription).await?, "every partition should have applied the resume");
         }
-        let next = &clients[(maker + 1) % clients.len()];
+        let next = &clients[(creator + 1) % clients.len()];
         next.delete_subscription(&subscription).await?;
     }
     Ok(())
@@ -123,8 +123,8 @@ async fn replacement_node_catches_up_and_joins_quorum() -> anyhow::Result<()> {
     let status = first[0].cluster().await?;
     let lost = status.nodes.iter().find(|node| node.address == cluster.addresses[1]).context("node 2")?.id;
 
-    let refused = first[0].replace_node(lost).await.expect_err("the node is still running");
-    ensure!(refused.message().contains("stop it first"), "{refused}");
+    let rejected = first[0].replace_node(lost).await.expect_err("the node is still running");
+    ensure!(rejected.message().contains("stop it first"), "{rejected}");
     kill(&mut cluster, 1, &key, &producers).await?;
     fs::remove_dir_all(cluster.nodes[1].directory())?;
     let others = clients(&cluster, &key).await?;
@@ -167,14 +167,14 @@ async fn removing_node_requires_stopping_it_and_leaves_vacancy() -> anyhow::Resu
         cluster.addresses[1].clone(),
     );
     let remove = || {
-        let output = Command::new(program()?)
+        let output = Command::new(binary()?)
             .args(["cluster", "remove", &removed, "--addr", &through, "--key", &key])
             .output()?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     };
-    let refused = remove().expect_err("the node is still running").to_string();
-    ensure!(refused.contains("remove node") && refused.contains("stop it first"), "{refused}");
+    let rejected = remove().expect_err("the node is still running").to_string();
+    ensure!(rejected.contains("remove node") && rejected.contains("stop it first"), "{rejected}");
     cluster.nodes[1].kill()?;
     eventually("a leader of each partition", DEADLINE, async || remove()).await?;
     let client = Client::connect(&through, &key).await?;
@@ -234,8 +234,8 @@ async fn replica_damaged_at_runtime_is_replaced_without_restart() -> anyhow::Res
     .await?;
     damage_after(&segments_with(directory, b"large-00")?, b"large-00", 1_000)?;
 
-    let refused = through_damaged.read_all().await.expect_err("damaged data must not be served");
-    ensure!(refused.code() == Code::DataLoss, "{refused}");
+    let rejected = through_damaged.read_all().await.expect_err("damaged data must not be served");
+    ensure!(rejected.code() == Code::DataLoss, "{rejected}");
     check_replaced(through_damaged, directory).await?;
     eventually("all events again", DEADLINE, async || {
         ensure!(through_damaged.read_all().await?.len() == EVENTS);
@@ -284,15 +284,15 @@ async fn drain_and_leadership_transfer_work_under_load() -> anyhow::Result<()> {
 
     first[0].drain_node(ids[2]).await?;
     leads_nothing(&first[1], ids[2]).await?;
-    let refused = first[1].transfer_leadership("events/0", ids[2]).await.expect_err("the node is drained");
-    ensure!(refused.message().contains("undrain it first"), "{refused}");
+    let rejected = first[1].transfer_leadership("events/0", ids[2]).await.expect_err("the node is drained");
+    ensure!(rejected.message().contains("undrain it first"), "{rejected}");
     // The drained node may win the election, but it must hand the leadership over again.
     kill(&mut cluster, 0, &key, &producers).await?;
     leads_nothing(&first[1], ids[2]).await?;
     // The node counts as reachable for another second. Until then, the error reports its lag instead.
     eventually("the node to be reported as unreachable", DEADLINE, async || {
-        let refused = first[1].transfer_leadership("events/0", ids[0]).await.expect_err("the node is down");
-        ensure!(refused.message().contains("is not responding"), "{refused}");
+        let rejected = first[1].transfer_leadership("events/0", ids[0]).await.expect_err("the node is down");
+        ensure!(rejected.message().contains("is not responding"), "{rejected}");
         Ok(())
     })
     .await?;
@@ -308,12 +308,12 @@ async fn drain_and_leadership_transfer_work_under_load() -> anyhow::Result<()> {
     ensure!(last.message().contains("undrain another node first"), "{last}");
     again[0].undrain_node(ids[0]).await?;
     again[0].undrain_node(ids[2]).await?;
-    for (asked, chosen) in [(0, ids[2]), (1, ids[0]), (2, ids[1])] {
+    for (via, chosen) in [(0, ids[2]), (1, ids[0]), (2, ids[1])] {
         eventually("the chosen node takes over", DEADLINE, async || {
-            again[asked].transfer_leadership("events/0", chosen).await.map_err(anyhow::Error::from)
+            again[via].transfer_leadership("events/0", chosen).await.map_err(anyhow::Error::from)
         })
         .await?;
-        let status = again[asked].cluster().await?;
+        let status = again[via].cluster().await?;
         let partition = status.partitions.iter().find(|partition| partition.name == "events/0");
         ensure!(partition.context("it is there")?.leader_id == chosen, "{status:?}");
     }

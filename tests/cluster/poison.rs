@@ -15,8 +15,8 @@ const EVENTS_PER_ROUND: usize = 200;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_events_are_dead_lettered_once_across_leader_changes() -> anyhow::Result<()> {
     let is_poison = |request: &ReceivedRequest| String::from_utf8_lossy(&request.body).contains("poison");
-    let answer = move |request: &_| response_with(if is_poison(request) { 400 } else { 200 }, "");
-    let receiver = fanfare_testkit::Receiver::start(answer).await;
+    let respond = move |request: &_| response_with(if is_poison(request) { 400 } else { 200 }, "");
+    let receiver = fanfare_testkit::Receiver::start(respond).await;
     let cluster = Cluster::start(&SETTINGS).await?;
     let clients = clients(&cluster, &cluster.key()?).await?;
     let subscription = subscribe(&clients[0], receiver.url()).await?;

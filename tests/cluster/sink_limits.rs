@@ -34,10 +34,10 @@ impl Family {
         let address = first_node.address().context("the node is not running")?;
         let parent = Client::connect(address, &first_node.key()?).await?;
         let mut accounts = vec![parent.clone()];
-        let parent_id = first_node.ask(&["key", "create", "--role", "reader"], "/apiKey/accountId")?;
+        let parent_id = first_node.cli(&["key", "create", "--role", "reader"], "/apiKey/accountId")?;
         for name in ["one", "two", "three"] {
-            let id = first_node.ask(&["account", "create", name, "--parent", &parent_id], "/id")?;
-            let key = first_node.ask(&["key", "create", "--role", "admin", "--account", &id], "/secret")?;
+            let id = first_node.cli(&["account", "create", name, "--parent", &parent_id], "/id")?;
+            let key = first_node.cli(&["key", "create", "--role", "admin", "--account", &id], "/secret")?;
             accounts.push(Client::connect(address, &key).await?);
         }
         let nodes = parent.cluster().await?.nodes;

@@ -89,7 +89,7 @@ class Rendering(unittest.TestCase):
                     kubernetes_validate.validate(found, version, strict=True)
 
     def test_invalid_values_are_rejected(self):
-        for wrong, told in [
+        for wrong, message in [
             ({"replicaCount": 2}, "replicaCount"),
             ({"replicaCount": 5}, "replicaCount"),
             ({"persistance": {}}, "persistance"),
@@ -98,9 +98,9 @@ class Rendering(unittest.TestCase):
             ({"peers": {"tls": {"mode": "strict"}}}, "peers.tls.existingSecret"),
             ({"clients": {}}, "clients.allowPlaintext"),
         ]:
-            refused = helm("template", "fanfare", CHART, values={**PLAIN, **wrong})
-            self.assertNotEqual(refused.returncode, 0, wrong)
-            self.assertIn(told, refused.stderr)
+            rejected = helm("template", "fanfare", CHART, values={**PLAIN, **wrong})
+            self.assertNotEqual(rejected.returncode, 0, wrong)
+            self.assertIn(message, rejected.stderr)
 
 
 class Pod:
@@ -136,8 +136,8 @@ class Pod:
     def run(self, container, arguments, **options):
         """Runs the binary with a container's environment, in a mount namespace with the test's hosts file."""
         inside = 'mount --bind "$0" /etc/hosts && exec "$@"'
-        program = os.environ["FANFARE_BINARY"]
-        command = ["unshare", "--mount", "sh", "-c", inside, self.folder / "hosts", program, *arguments]
+        binary = os.environ["FANFARE_BINARY"]
+        command = ["unshare", "--mount", "sh", "-c", inside, self.folder / "hosts", binary, *arguments]
         return subprocess.Popen(command, env=self.environment(container), **options)
 
     def start(self):
@@ -158,7 +158,7 @@ class Pod:
         assert process.returncode == 0, arguments
         return output.strip()
 
-    def answers(self, probe):
+    def responds(self, probe):
         """Returns True if the probe succeeds."""
         target = self.container[probe]["httpGet"]
         [port] = [port["containerPort"] for port in self.container["ports"] if port["name"] == target["port"]]
@@ -182,7 +182,7 @@ class Running(unittest.TestCase):
         ]
         replicas = range(stateful_set["spec"]["replicas"])
         hosts = ",".join(f"fanfare-{ordinal}.fanfare-peers" for ordinal in replicas)
-        made = subprocess.run(
+        created = subprocess.run(
             [os.environ["FANFARE_BINARY"], "cluster", "certs", "--dir", folder / "certificates", hosts],
             check=True,
             capture_output=True,
@@ -190,7 +190,7 @@ class Running(unittest.TestCase):
         )
         (folder / "keys").mkdir()
         (folder / "keys/keys").write_bytes(base64.b64encode(os.urandom(32)))
-        secrets = {"peers": pathlib.Path(made.stdout.strip()), "keys": folder / "keys"}
+        secrets = {"peers": pathlib.Path(created.stdout.strip()), "keys": folder / "keys"}
         pods = [Pod(stateful_set, ordinal, folder, secrets) for ordinal in replicas]
         lines = ["127.0.0.1 localhost", *(f"{pod.address} {pod.host}" for pod in pods)]
         (folder / "hosts").write_text("\n".join(lines) + "\n")
@@ -199,7 +199,7 @@ class Running(unittest.TestCase):
             pod.start()
         deadline = time.monotonic() + DEADLINE_SECONDS
         probes = ["startupProbe", "livenessProbe", "readinessProbe"]
-        while not all(pod.answers(probe) for pod in pods for probe in probes):
+        while not all(pod.responds(probe) for pod in pods for probe in probes):
             logs = "\n".join((folder / f"{pod.name}.log").read_text() for pod in pods)
             self.assertLess(time.monotonic(), deadline, f"the pods are not ready:\n{logs}")
             for pod in pods:
@@ -239,7 +239,7 @@ class Running(unittest.TestCase):
         pod.stop()
         pod.start()
         deadline = time.monotonic() + DEADLINE_SECONDS
-        while not pod.answers("readinessProbe"):
+        while not pod.responds("readinessProbe"):
             self.assertLess(time.monotonic(), deadline, "the pod did not become ready again")
             time.sleep(0.1)
         # Without encryption the password must be found, which shows that the search works.

@@ -8,7 +8,7 @@ import subprocess
 import tempfile
 import unittest
 
-from processes import PROGRAM, ROOT, build_image, docker_engine, eventually, run
+from processes import BINARY, ROOT, build_image, docker_engine, eventually, run
 
 
 class Compose(unittest.TestCase):
@@ -19,7 +19,7 @@ class Compose(unittest.TestCase):
         build_image(self.folder / "image", "fanfare", self.environment)
         # The compose file expects the certificates in its own directory.
         shutil.copy(ROOT / "deploy/compose.yaml", self.folder)
-        created = run(PROGRAM, "cluster", "certs", "--dir", self.folder / "certificates", "node-1", "node-2", "node-3")
+        created = run(BINARY, "cluster", "certs", "--dir", self.folder / "certificates", "node-1", "node-2", "node-3")
         run("chmod", "-R", "a+rX", *created.splitlines())
 
     def docker(self, *arguments):
@@ -35,10 +35,10 @@ class Compose(unittest.TestCase):
 
     def fanfare(self, port, *arguments):
         address = f"http://127.0.0.1:{port}"
-        return json.loads(run(PROGRAM, *arguments, "-o", "json", "--addr", address, "--key", self.key))
+        return json.loads(run(BINARY, *arguments, "-o", "json", "--addr", address, "--key", self.key))
 
-    def answers(self, port):
-        check = [PROGRAM, "health", "--addr", f"http://127.0.0.1:{port}"]
+    def responds(self, port):
+        check = [BINARY, "health", "--addr", f"http://127.0.0.1:{port}"]
         return subprocess.run(check, capture_output=True, check=False).returncode == 0
 
     def publish(self, port, count):
@@ -68,7 +68,7 @@ class Compose(unittest.TestCase):
             self.docker("kill", self.compose("ps", "--quiet", killed))
             arrive(self.publish(nodes[other], 20))
             self.compose("start", killed)
-            eventually(f"{killed} is healthy", functools.partial(self.answers, nodes[killed]))
+            eventually(f"{killed} is healthy", functools.partial(self.responds, nodes[killed]))
         arrive(self.publish(nodes["node-3"], 20))
 
 

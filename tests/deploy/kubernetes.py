@@ -12,7 +12,7 @@ import threading
 import unittest
 
 from machines import Cluster
-from processes import DEADLINE_SECONDS, PROGRAM, ROOT, build_image, docker_engine, eventually, run
+from processes import DEADLINE_SECONDS, BINARY, ROOT, build_image, docker_engine, eventually, run
 
 CHART = ROOT / "deploy/helm/fanfare"
 IMAGE = "fanfare:0.1.0"
@@ -27,8 +27,8 @@ def save_images(folder):
     """Builds the Fanfare image and the pod sandbox (pause) image, and returns an archive of both."""
     pause, archive = folder / "pause", folder / "images.tar"
     pause.mkdir(parents=True)
-    program = "int pause(void); int main(void) { for (;;) pause(); }"
-    run("cc", "-static", "-x", "c", "-", "-o", pause / "pause", input=program)
+    source = "int pause(void); int main(void) { for (;;) pause(); }"
+    run("cc", "-static", "-x", "c", "-", "-o", pause / "pause", input=source)
     (pause / "Dockerfile").write_text('FROM scratch\nCOPY pause /\nENTRYPOINT ["/pause"]\n')
     with docker_engine(folder, "--bridge=none", "--iptables=false") as environment:
         build_image(folder / "image", IMAGE, environment)
@@ -118,7 +118,7 @@ class Kubernetes(unittest.TestCase):
         )
         self.folder = self.cluster.folder / f"test-{self.namespace}"
         (self.folder / "bin").mkdir(parents=True)
-        (self.folder / "bin/fanfare").symlink_to(PROGRAM)
+        (self.folder / "bin/fanfare").symlink_to(BINARY)
         self.create_secret("fanfare-peers", PEERS)
 
     def tearDown(self):
@@ -137,8 +137,8 @@ class Kubernetes(unittest.TestCase):
 
     def create_secret(self, name, hosts):
         """Creates a Secret with a certificate for `hosts`."""
-        made = run(PROGRAM, "cluster", "certs", "--dir", self.folder / name, hosts)
-        self.kubectl("create", "secret", "generic", name, "--from-file", made)
+        created = run(BINARY, "cluster", "certs", "--dir", self.folder / name, hosts)
+        self.kubectl("create", "secret", "generic", name, "--from-file", created)
 
     def helm(self, action, values):
         """Installs or upgrades the release, waits until it is ready, and returns the commands in its notes."""
@@ -164,7 +164,7 @@ class Kubernetes(unittest.TestCase):
     def fanfare(self, *arguments):
         """Runs a client command against the Service and returns its parsed output."""
         address = f"http://{self.address}:7070"
-        return json.loads(run(PROGRAM, *arguments, "-o", "json", "--addr", address, "--key", self.key))
+        return json.loads(run(BINARY, *arguments, "-o", "json", "--addr", address, "--key", self.key))
 
     def read_pod(self, name, field):
         """Returns a field of a pod, or an empty string if the pod does not exist."""
@@ -185,9 +185,9 @@ class Kubernetes(unittest.TestCase):
 
     def acknowledged(self):
         """Returns the IDs of the acknowledged events, and asserts that no publish has failed."""
-        answers = [json.loads(line) for line in self.kubectl("logs", "publisher").splitlines()]
-        self.assertEqual([answer for answer in answers if "position" not in answer], [])
-        return {answer["id"] for answer in answers}
+        responses = [json.loads(line) for line in self.kubectl("logs", "publisher").splitlines()]
+        self.assertEqual([response for response in responses if "position" not in response], [])
+        return {response["id"] for response in responses}
 
     def check_deliveries(self):
         """Waits until every event acknowledged so far has been delivered."""
@@ -264,8 +264,8 @@ class Kubernetes(unittest.TestCase):
         forwarding = self.enterContext(subprocess.Popen(forward.split(), **options))
         self.addCleanup(forwarding.terminate)
         self.assertIn("Forwarding", forwarding.stdout.readline())
-        authority = str(self.folder / "clients/ca.crt")
-        shown = self.shell(status.replace("KEY", self.key), FANFARE_CA=authority)
+        ca = str(self.folder / "clients/ca.crt")
+        shown = self.shell(status.replace("KEY", self.key), FANFARE_CA=ca)
         self.assertIn("SUBSCRIPTION", shown)
 
 

@@ -44,7 +44,7 @@ class Cluster:
         run("ip", "route", "add", SERVICES, "via", self.machines[0].address)
         for machine in self.machines:
             ready = ["wait", "--for=condition=Ready", f"node/{machine.name}", "--timeout=1s"]
-            eventually(f"{machine.name} is ready", lambda: self.answers(*ready))
+            eventually(f"{machine.name} is ready", lambda: self.succeeds(*ready))
 
     def access(self):
         server = {"server": f"https://{CONTROL_PLANE}:6443", "insecure-skip-tls-verify": True}
@@ -98,7 +98,7 @@ class Cluster:
                 f"--service-cluster-ip-range={SERVICES}",
             ],
         )
-        eventually("the API server", lambda: self.answers("get", "--raw", "/readyz"))
+        eventually("the API server", lambda: self.succeeds("get", "--raw", "/readyz"))
         access = [f"--kubeconfig={self.kubeconfig}", "--leader-elect=false"]
         keys = [f"--service-account-private-key-file={signing}", f"--cert-dir={self.folder}/certificates"]
         self.start("kube-controller-manager", [self.tools / "kube-controller-manager", *access, *keys])
@@ -115,7 +115,7 @@ class Cluster:
         self.check_processes()
         return run(*command, env=self.environment, **options)
 
-    def answers(self, *arguments):
+    def succeeds(self, *arguments):
         """Returns True if kubectl succeeds."""
         self.check_processes()
         command = ["kubectl", *arguments]

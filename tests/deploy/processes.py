@@ -7,7 +7,7 @@ import subprocess
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-PROGRAM = os.environ["FANFARE_BINARY"]
+BINARY = os.environ["FANFARE_BINARY"]
 DEADLINE_SECONDS = 180
 
 
@@ -34,15 +34,15 @@ def docker_engine(folder, *options):
     """Starts a Docker engine with its data in `folder`, and yields the environment that `docker` needs to use it."""
     environment = {**os.environ, "DOCKER_HOST": f"unix://{folder}/docker.sock"}
     with open(folder / "engine.log", "w", encoding="utf-8") as log:
-        places = {"--data-root": "data", "--exec-root": "exec", "--pidfile": "pid"}
-        paths = [text for option, name in places.items() for text in (option, folder / name)]
+        names = {"--data-root": "data", "--exec-root": "exec", "--pidfile": "pid"}
+        paths = [text for option, name in names.items() for text in (option, folder / name)]
         engine = subprocess.Popen(["dockerd", *paths, "--host", environment["DOCKER_HOST"], *options], stderr=log)
 
     def is_up():
         if engine.poll() is not None:
             raise AssertionError("dockerd exited (it requires root): " + (folder / "engine.log").read_text())
-        asked = subprocess.run(["docker", "info"], env=environment, capture_output=True, check=False)
-        return asked.returncode == 0
+        result = subprocess.run(["docker", "info"], env=environment, capture_output=True, check=False)
+        return result.returncode == 0
 
     try:
         eventually("the Docker engine", is_up)
@@ -54,5 +54,5 @@ def docker_engine(folder, *options):
 
 def build_image(folder, name, environment):
     """Builds deploy/Dockerfile.scratch with the binary under test."""
-    run(ROOT / "deploy/rootfs.sh", PROGRAM, folder)
+    run(ROOT / "deploy/rootfs.sh", BINARY, folder)
     run("docker", "build", "-f", ROOT / "deploy/Dockerfile.scratch", "-t", name, folder, env=environment)

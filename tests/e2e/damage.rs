@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 use fanfare_testkit::eventually;
 use fanfare_tests::{
     client::{Client, assert_accounted, event},
-    node::{Node, program},
+    node::{Node, binary},
     receiver::Receiver,
     segments::{damage_after, segments_with},
 };
@@ -70,13 +70,13 @@ fn accept_loss(data_dir: &Path, more: &[&str]) -> anyhow::Result<Output> {
     let partition =
         segments(data_dir)?[0].parent().and_then(Path::file_name).context("a log's name")?.to_owned();
     let partition = partition.to_string_lossy().replace('-', "/");
-    let mut command = Command::new(program()?);
+    let mut command = Command::new(binary()?);
     command.args(["log", "accept-loss", "--partition", &partition, "--data-dir"]).arg(data_dir).args(more);
     Ok(command.envs(settings()).output()?)
 }
 
-fn assert_damaged(answer: Result<impl std::fmt::Debug, Status>, data_dir: &Path) {
-    let status = answer.expect_err("the partition is damaged");
+fn assert_damaged(result: Result<impl std::fmt::Debug, Status>, data_dir: &Path) {
+    let status = result.expect_err("the partition is damaged");
     assert_eq!(status.code(), Code::DataLoss, "{status:?}");
     let details = String::from_utf8_lossy(status.details()).into_owned();
     assert!(details.contains("PARTITION_DAMAGED") && details.contains("end_offset"), "{details}");
@@ -130,10 +130,10 @@ async fn damaged_partition_is_offline_until_loss_is_accepted() -> anyhow::Result
     );
     assert_damaged(client.read_all().await, &data_dir);
     client.create_type("test.damage.other").await.context("the node should keep serving")?;
-    let refused = accept_loss(&data_dir, &["--yes"])?;
-    let text = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let failed = accept_loss(&data_dir, &["--yes"])?;
+    let text = String::from_utf8_lossy(&failed.stderr).into_owned();
     ensure!(
-        !refused.status.success() && text.contains("in use"),
+        !failed.status.success() && text.contains("in use"),
         "accept-loss should fail while the node is running: {text}"
     );
     node.kill()?;

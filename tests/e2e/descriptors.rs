@@ -6,7 +6,7 @@ use anyhow::ensure;
 use fanfare_testkit::eventually;
 use fanfare_tests::{
     client::{Client, event},
-    node::{Node, found, program},
+    node::{Node, binary, bootstrap},
 };
 use tokio::net::TcpListener;
 
@@ -18,16 +18,16 @@ const SINK_EVENTS: usize = 10;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn startup_with_low_file_limit_reports_limit_and_remedy() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
-    found(Command::new(program()?), &directory.path().join("data"), &[])?;
-    let refused = Command::new("sh")
+    bootstrap(Command::new(binary()?), &directory.path().join("data"), &[])?;
+    let failed = Command::new("sh")
         .args(["-c", "ulimit -n 256 && exec \"$0\" \"$@\""])
-        .arg(program()?)
+        .arg(binary()?)
         .args(["serve", "--listen", "127.0.0.1:0", "--data-dir"])
         .arg(directory.path().join("data"))
         .env("FANFARE_LISTEN__ADMIN", "")
         .output()?;
-    let text = String::from_utf8_lossy(&refused.stderr);
-    ensure!(refused.status.code() == Some(1) && text.contains("256"), "{text}");
+    let text = String::from_utf8_lossy(&failed.stderr);
+    ensure!(failed.status.code() == Some(1) && text.contains("256"), "{text}");
     ensure!(text.contains("ulimit -Hn") && text.contains("LimitNOFILE"), "{text}");
     Ok(())
 }

@@ -91,8 +91,8 @@ async fn full_disk_rejects_publishes_and_keeps_acknowledged_events() -> anyhow::
     node.restart().await.context("restart on a full disk")?;
     let client = connect(&node).await?;
     check_stored(&client, &acknowledged).await?;
-    let refused = publish(&client, EVENTS_MAX).await;
-    assert_full(&refused.expect_err("the disk is still full"));
+    let rejected = publish(&client, EVENTS_MAX).await;
+    assert_full(&rejected.expect_err("the disk is still full"));
 
     fs::remove_file(&filler)?;
     let id = eventually("publishing again", DEADLINE, async || Ok(publish(&client, EVENTS_MAX + 1).await?))

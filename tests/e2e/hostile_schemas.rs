@@ -6,13 +6,13 @@ use fanfare_tests::node::Node;
 use serde_json::{Map, Value, json};
 
 /// Adds `new` as the next version of `old`, and returns the error if it is rejected.
-fn refusal(node: &Node, id: &str, old: &Value, new: &Value) -> anyhow::Result<Option<String>> {
+fn rejection(node: &Node, id: &str, old: &Value, new: &Value) -> anyhow::Result<Option<String>> {
     let file = tempfile::NamedTempFile::new()?;
     let path = &*file.path().to_string_lossy();
     fs::write(path, old.to_string())?;
-    node.ask(&["schema", "create", id, "--file", path], "/id")?;
+    node.cli(&["schema", "create", id, "--file", path], "/id")?;
     fs::write(path, new.to_string())?;
-    let added = node.ask(&["schema", "version", "add", id, "--file", path], "/version/dataschema");
+    let added = node.cli(&["schema", "version", "add", id, "--file", path], "/version/dataschema");
     Ok(added.err().map(|error| error.to_string()))
 }
 
@@ -27,8 +27,8 @@ fn chain(last: &str) -> Value {
 }
 
 fn alternatives(prefix: &str) -> Value {
-    let having = |name: String| json!({ "type": "object", "properties": { &name: { "type": "string" } }, "required": [name] });
-    let either = |number| json!({ "anyOf": [having(format!("{prefix}a{number}")), having(format!("{prefix}b{number}"))] });
+    let requiring = |name: String| json!({ "type": "object", "properties": { &name: { "type": "string" } }, "required": [name] });
+    let either = |number| json!({ "anyOf": [requiring(format!("{prefix}a{number}")), requiring(format!("{prefix}b{number}"))] });
     json!({ "allOf": Vec::from_iter((0..14).map(either)) })
 }
 
@@ -38,12 +38,12 @@ async fn schema_version_too_complex_to_compare_is_rejected() -> anyhow::Result<(
     for (id, old, new) in
         [("Deep", chain("string"), chain("integer")), ("Wide", alternatives("x"), alternatives("y"))]
     {
-        let refused = refusal(&node, id, &old, &new)?.unwrap_or_default();
-        assert!(refused.contains("SCHEMA_INCOMPATIBLE"), "{id}: {refused}");
+        let rejected = rejection(&node, id, &old, &new)?.unwrap_or_default();
+        assert!(rejected.contains("SCHEMA_INCOMPATIBLE"), "{id}: {rejected}");
     }
     let (integer, number) = (json!({ "type": "integer" }), json!({ "type": "number" }));
-    assert_eq!(refusal(&node, "Wider", &integer, &number)?, None);
-    let refused = refusal(&node, "Other", &integer, &json!({ "type": "string" }))?.unwrap_or_default();
-    assert!(refused.contains("namely data matching"), "{refused}");
+    assert_eq!(rejection(&node, "Wider", &integer, &number)?, None);
+    let rejected = rejection(&node, "Other", &integer, &json!({ "type": "string" }))?.unwrap_or_default();
+    assert!(rejected.contains("namely data matching"), "{rejected}");
     Ok(())
 }

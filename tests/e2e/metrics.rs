@@ -18,8 +18,8 @@ const DOCUMENTATION: &str = include_str!("../../docs/reference/metrics.md");
 const WITHOUT_SAMPLES: [&str; 2] =
     ["fanfare_raft_peer_up", "fanfare_tls_certificate_not_after_timestamp_seconds"];
 const DEADLINE: Duration = Duration::from_secs(30);
-const TAKEN: &str = "test.metrics.taken";
-const HELD: &str = "test.metrics.held";
+const DELIVERED_TYPE: &str = "test.metrics.taken";
+const QUEUED_TYPE: &str = "test.metrics.held";
 
 /// The type and label names of a metric.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,7 +37,7 @@ struct Scrape {
 
 impl Scrape {
     async fn of(node: &Node) -> anyhow::Result<Self> {
-        let (status, text) = node.ask_admin("/metrics").await?;
+        let (status, text) = node.admin_get("/metrics").await?;
         ensure!(status == 200, "{text}");
         let (mut scrape, mut metric) = (Self::default(), String::new());
         for line in text.lines().filter(|line| !line.starts_with("# HELP ")) {
@@ -89,36 +89,36 @@ async fn metrics_match_documentation_and_track_events() -> anyhow::Result<()> {
     let node = Node::start(&settings).await?;
     let client = Client::connect(node.address().context("the node is not running")?, &node.key()?).await?;
     // The receiver permanently rejects one event and accepts all others.
-    let taking = Receiver::start(|request| {
-        let is_refused = String::from_utf8_lossy(&request.body).contains("refused");
-        response_with(if is_refused { 400 } else { 200 }, "")
+    let healthy = Receiver::start(|request| {
+        let is_rejected = String::from_utf8_lossy(&request.body).contains("rejected");
+        response_with(if is_rejected { 400 } else { 200 }, "")
     });
-    let (taking, failing) = (taking.await, Receiver::answering(503).await);
-    let taken = client.subscribe(TAKEN, &taking.url()).await?;
-    let held = client.subscribe(HELD, &failing.url()).await?;
+    let (healthy, failing) = (healthy.await, Receiver::with_status(503).await);
+    let delivering = client.subscribe(DELIVERED_TYPE, &healthy.url()).await?;
+    let queueing = client.subscribe(QUEUED_TYPE, &failing.url()).await?;
     let before = Scrape::of(&node).await?;
 
     let publish = async |event_type: &str, id: &str| {
         client.publish(event(event_type, id, id, &serde_json::json!({}))).await
     };
-    let first = event(TAKEN, "first", "first", &serde_json::json!({}));
+    let first = event(DELIVERED_TYPE, "first", "first", &serde_json::json!({}));
     client.publish(first.clone()).await?;
     // Reuse the same value, because a rebuilt event may encode its attributes in a different order.
     ensure!(client.publish(first).await?.duplicate);
     ensure!(publish("test.metrics.unknown", "unknown").await.is_err());
-    publish(HELD, "held").await?;
-    publish(TAKEN, "refused").await?;
+    publish(QUEUED_TYPE, "held").await?;
+    publish(DELIVERED_TYPE, "rejected").await?;
     let published = AtomicU32::new(3);
     // An event is dead-lettered when it is rejected again after another event has been delivered.
     eventually("a dead letter", DEADLINE, async || {
         let number = published.fetch_add(1, Ordering::SeqCst);
-        publish(TAKEN, &format!("taken-{number}")).await?;
-        ensure!(client.stats(&taken).await?.dead_lettered == 1);
+        publish(DELIVERED_TYPE, &format!("taken-{number}")).await?;
+        ensure!(client.stats(&delivering).await?.dead_lettered == 1);
         Ok(())
     })
     .await?;
     eventually("all deliveries", DEADLINE, async || {
-        ensure!(client.stats(&taken).await?.pending == 0);
+        ensure!(client.stats(&delivering).await?.pending == 0);
         Ok(())
     })
     .await?;
@@ -142,8 +142,8 @@ async fn metrics_match_documentation_and_track_events() -> anyhow::Result<()> {
         "fanfare_publish_events_total{result=\"duplicate\"}",
         "fanfare_publish_events_total{result=\"rejected\"}",
         "fanfare_publish_rejected_total{reason=\"type_unknown\"}",
-        &format!("fanfare_subscription_dead_letters{{subscription=\"{taken}\"}}"),
-        &format!("fanfare_subscription_backlog_events{{subscription=\"{held}\"}}"),
+        &format!("fanfare_subscription_dead_letters{{subscription=\"{delivering}\"}}"),
+        &format!("fanfare_subscription_backlog_events{{subscription=\"{queueing}\"}}"),
     ] {
         assert_eq!(moved(series)?, 1.0, "{series}");
     }
@@ -163,11 +163,11 @@ async fn metrics_match_documentation_and_track_events() -> anyhow::Result<()> {
         "fanfare_log_fsync_duration_seconds_count",
         "fanfare_delivery_attempts_total{sink_kind=\"webhook\",outcome=\"rejected\"}",
         "fanfare_delivery_attempt_duration_seconds_sum{sink_kind=\"webhook\"}",
-        &format!("fanfare_subscription_oldest_pending_age_seconds{{subscription=\"{held}\"}}"),
+        &format!("fanfare_subscription_oldest_pending_age_seconds{{subscription=\"{queueing}\"}}"),
     ] {
         ensure!(moved(series)? > 0.0, "{series} did not increase");
     }
-    for subscription in [&taken, &held] {
+    for subscription in [&delivering, &queueing] {
         let gap = format!("fanfare_subscription_accounting_gap{{subscription=\"{subscription}\"}}");
         assert_eq!(after.value(&gap)?, 0.0);
     }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use fanfare_tests::node::program;
+use fanfare_tests::node::binary;
 
 fn run(command: &mut Command) -> anyhow::Result<()> {
     let status = command.status().with_context(|| format!("start {command:?}"))?;
@@ -48,12 +48,12 @@ fn node_modules(suite: &Path, tools: &Path) -> anyhow::Result<PathBuf> {
 fn every_real_payload_is_accounted_for_across_a_kill() -> anyhow::Result<()> {
     let project = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("tests/ has no parent directory")?;
     let suite = project.join("tests/e2e/real_input");
-    let program = program()?;
+    let binary = binary()?;
     let tools = Path::new(env!("CARGO_TARGET_TMPDIR")).join("real-input");
     let work = tempfile::tempdir()?;
     run(Command::new(python(&suite, &tools)?)
         .arg(suite.join("account.py"))
-        .arg(program)
+        .arg(binary)
         .arg(project.join("proto"))
         .arg(node_modules(&suite, &tools)?)
         .arg(work.path()))

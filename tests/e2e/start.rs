@@ -2,10 +2,10 @@
 
 use std::process::{Command, Output};
 
-use fanfare_tests::node::{Node, found, program};
+use fanfare_tests::node::{Node, binary, bootstrap};
 
 fn serve(arguments: &[&str]) -> anyhow::Result<Output> {
-    let mut command = Command::new(program()?);
+    let mut command = Command::new(binary()?);
     Ok(command.arg("serve").args(arguments).env("FANFARE_LISTEN__ADMIN", "").output()?)
 }
 
@@ -30,10 +30,10 @@ async fn startup_rejects_data_directory_in_use() -> anyhow::Result<()> {
 async fn startup_reports_port_in_use() -> anyhow::Result<()> {
     let node = Node::start(&[]).await?;
     let directory = tempfile::tempdir()?;
-    found(Command::new(program()?), directory.path(), &[])?;
-    let taken = node.address().unwrap().trim_start_matches("http://");
-    let output = serve(&["--listen", taken, "--data-dir", directory.path().to_str().unwrap()])?;
-    assert_startup_fails(&output, &[taken, "in use", "--listen"]);
+    bootstrap(Command::new(binary()?), directory.path(), &[])?;
+    let in_use = node.address().unwrap().trim_start_matches("http://");
+    let output = serve(&["--listen", in_use, "--data-dir", directory.path().to_str().unwrap()])?;
+    assert_startup_fails(&output, &[in_use, "in use", "--listen"]);
     Ok(())
 }
 
@@ -55,7 +55,7 @@ fn startup_rejects_uninitialized_directory_without_modifying_it() -> anyhow::Res
 async fn startup_rejects_reduced_partition_count() -> anyhow::Result<()> {
     let mut node = Node::start(&[("FANFARE_PUBLISH__PARTITIONS", "3")]).await?;
     node.kill()?;
-    let output = Command::new(program()?)
+    let output = Command::new(binary()?)
         .args(["serve", "--listen", "127.0.0.1:0", "--data-dir"])
         .arg(node.directory())
         .env("FANFARE_LISTEN__ADMIN", "")
@@ -73,7 +73,7 @@ fn dev_exits_cleanly_when_stdout_closes() -> anyhow::Result<()> {
             "-c",
             "{ \"$0\" dev --ephemeral --port 0 --receiver-port 0 --rate 50; echo \"rc $?\" >&2; } | head -3",
         ])
-        .arg(program()?)
+        .arg(binary()?)
         .env("TMPDIR", temporary.path())
         .env("FANFARE_CONTEXT_FILE", temporary.path().join("client/context.toml"))
         .output()?;

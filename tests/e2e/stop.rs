@@ -43,7 +43,7 @@ async fn shutdown_serves_clients_while_draining_until_second_signal() -> anyhow:
     publish("before").await?;
     let (_request, _) = hanging.accept().await?;
 
-    ensure!(node.ask_admin("/readyz").await?.0 == 200);
+    ensure!(node.admin_get("/readyz").await?.0 == 200);
 
     node.signal("TERM")?;
     eventually("the health check to report NOT_SERVING", DEADLINE, async || {
@@ -51,8 +51,8 @@ async fn shutdown_serves_clients_while_draining_until_second_signal() -> anyhow:
         Ok(())
     })
     .await?;
-    ensure!(node.ask_admin("/readyz").await? == (503, "the node is stopping\n".to_owned()));
-    ensure!(node.ask_admin("/livez").await?.0 == 200);
+    ensure!(node.admin_get("/readyz").await? == (503, "the node is stopping\n".to_owned()));
+    ensure!(node.admin_get("/livez").await?.0 == 200);
     for number in 0..PUBLISHED {
         publish(&format!("meanwhile-{number}")).await.context("publishing should still work")?;
     }

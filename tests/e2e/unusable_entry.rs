@@ -72,8 +72,8 @@ async fn unknown_entry_kind_fails_only_its_partition_at_every_startup() -> anyho
         node.restart().await?;
         let client = Client::connect(node.address().context("the node is not running")?, &key).await?;
         eventually("the partition to reject events", DEADLINE, async || {
-            let refused = client.publish(event(EVENT_TYPE, "after", "key", &serde_json::json!({}))).await;
-            let status = refused.err().context("the event was accepted")?;
+            let rejected = client.publish(event(EVENT_TYPE, "after", "key", &serde_json::json!({}))).await;
+            let status = rejected.err().context("the event was accepted")?;
             ensure!(status.code() == Code::DataLoss, "{status:?}");
             Ok(())
         })

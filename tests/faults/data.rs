@@ -51,12 +51,12 @@ pub(crate) async fn wipe(cluster: &mut Cluster, target: usize) -> anyhow::Result
 pub(crate) async fn wipe_and_kill_leader(cluster: &mut Cluster, target: usize) -> anyhow::Result<bool> {
     let leader = cluster.wait_until_healthy().await?;
     let lost = lose_disk(cluster, target).await?;
-    let third = (0..).find(|place| ![target, leader].contains(place)).expect("three machines");
+    let third = (0..).find(|index| ![target, leader].contains(index)).expect("three machines");
     let other = &cluster.clients[third];
     let [empty, leader] = cluster.machines.get_disjoint_mut([target, leader])?;
     let interrupted = async {
         let new = replace(other, lost).await?;
-        let lacks_copy = eventually("the new node to be up", DEADLINE, async || {
+        let lacks_replica = eventually("the new node to be up", DEADLINE, async || {
             let status = other.cluster().await?;
             ensure!(
                 status.nodes.iter().any(|node| node.id == new && node.state() == NodeState::Up),
@@ -68,10 +68,10 @@ pub(crate) async fn wipe_and_kill_leader(cluster: &mut Cluster, target: usize) -
         .await?;
         leader.node.kill()?;
         leader.node.restart().await?;
-        Ok(lacks_copy)
+        Ok(lacks_replica)
     };
-    let ((), lacks_copy) = tokio::try_join!(empty.node.restart(), interrupted)?;
-    Ok(lacks_copy)
+    let ((), lacks_replica) = tokio::try_join!(empty.node.restart(), interrupted)?;
+    Ok(lacks_replica)
 }
 
 /// Kills a node, wipes its disk and returns its ID.

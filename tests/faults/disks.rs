@@ -36,7 +36,7 @@ pub(crate) async fn fill(cluster: &mut Cluster, target: usize, left_bytes: u64) 
     let progress = cluster.wait_for_progress(FULL).await;
     let machine = &mut cluster.machines[target];
     let has_stopped = machine.node.has_ended()?;
-    let is_full = has_stopped || machine.node.ask_admin("/readyz").await?.0 == 503;
+    let is_full = has_stopped || machine.node.admin_get("/readyz").await?.0 == 503;
     machine.volume.free_space()?;
     if has_stopped {
         machine.node.ended().await?;

@@ -6,7 +6,8 @@
 //! - `FANFARE_FAULTS_ONLY=power,cut` selects the faults whose names contain one of the words.
 //! - `FANFARE_FAULTS_SEED` repeats an earlier random selection.
 //!
-//! Each run appends to a record for the current commit and prints the totals of all its runs. See docs/project/fault-testing.md.
+//! Each run appends to a record for the current commit and prints the totals of all its runs. See
+//! docs/project/fault-testing.md.
 
 mod cluster;
 mod cuts;
@@ -24,9 +25,9 @@ use std::{env, time::Duration};
 use anyhow::{Context, bail, ensure};
 use fanfare_tests::{
     acknowledged::{check_delivered, check_settled, find_late, find_misplaced},
-    dice::Dice,
     machine::{check_isolation, is_isolated, isolate},
-    node::program,
+    node::binary,
+    rng::SharedRng,
 };
 
 use crate::{
@@ -56,7 +57,7 @@ fn faults_lose_no_acknowledged_events() -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build()?;
         return runtime.block_on(run(&chosen()?, &record));
     }
-    program()?;
+    binary()?;
     check_isolation()?;
     let plan = plan()?;
     let mut failures = Vec::new();
@@ -80,8 +81,8 @@ fn plan() -> anyhow::Result<Vec<usize>> {
     let seed = env::var("FANFARE_FAULTS_SEED");
     let seed = seed.map_or_else(|_| Ok(std::process::id().into()), |seed| seed.parse())?;
     println!("FANFARE_FAULTS_SEED={seed}");
-    let dice = Dice::new(seed);
-    let draw = |_| Ok(wanted[usize::try_from(dice.below(wanted.len() as u64))?]);
+    let rng = SharedRng::new(seed);
+    let draw = |_| Ok(wanted[usize::try_from(rng.below(wanted.len() as u64))?]);
     (0..count).map(draw).collect()
 }
 

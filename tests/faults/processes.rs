@@ -39,7 +39,7 @@ pub(crate) async fn restart_in_turn(cluster: &mut Cluster) -> anyhow::Result<boo
 }
 
 /// Kills and restarts the nodes one at a time, moving on as soon as each reports that it is ready.
-pub(crate) async fn kill_in_turn(cluster: &mut Cluster) -> anyhow::Result<bool> {
+pub(crate) async fn rolling_kill(cluster: &mut Cluster) -> anyhow::Result<bool> {
     let failures = cluster.producers.failures();
     for machine in &mut cluster.machines {
         machine.node.kill()?;

@@ -32,11 +32,12 @@ pub(crate) async fn revoke_behind_cut(cluster: &mut Cluster) -> anyhow::Result<b
 
     let api_key = Some(ApiKey { role: Role::Admin.into(), ..ApiKey::default() });
     let mut keys = operator.library().api_keys();
-    let made = keys.create_api_key(CreateApiKeyRequest { api_key, ..Default::default() }).await?.into_inner();
-    let id = made.api_key.context("the key")?.id;
+    let created =
+        keys.create_api_key(CreateApiKeyRequest { api_key, ..Default::default() }).await?.into_inner();
+    let id = created.api_key.context("the key")?.id;
     let holder = Client::connect(
         cluster.machines[behind].node.address().context("the node is not running")?,
-        &made.secret,
+        &created.secret,
     )
     .await?;
     holder.create_type(&id).await?;
@@ -50,7 +51,7 @@ pub(crate) async fn revoke_behind_cut(cluster: &mut Cluster) -> anyhow::Result<b
     keys.revoke_api_key(RevokeApiKeyRequest { id, ..Default::default() }).await?;
     let ended = timeout(DEADLINE, async { while let Ok(Some(_)) = read.message().await {} });
     ended.await.context("a revoked key can still read")?;
-    let refused = holder.publish(event).await.err().context("a revoked key can still publish")?;
-    ensure!(matches!(refused.code(), Code::Unavailable | Code::Unauthenticated), "{refused}");
+    let rejected = holder.publish(event).await.err().context("a revoked key can still publish")?;
+    ensure!(matches!(rejected.code(), Code::Unavailable | Code::Unauthenticated), "{rejected}");
     Ok(cluster.machines[behind].unblock_all()? + cluster.machines[leader].unblock_all()? > 0)
 }

@@ -41,14 +41,14 @@ impl<'a> Accounting<'a> {
             // Read the withdrawals last, because a dead letter counts as withdrawn as soon as it leaves the list.
             let withdrawals = self.withdrawals(subscription)?;
             let mut oracle = self.world.oracle.lock();
-            let given_up = self.verify_dead_letters(&mut oracle, subscription.route, &dead_letters);
+            let listed = self.verify_dead_letters(&mut oracle, subscription.route, &dead_letters);
             if !is_redriving {
                 oracle.verify(|oracle| {
-                    completeness::check_undelivered(&oracle.ledger, subscription.route, &given_up)
+                    completeness::check_undelivered(&oracle.ledger, subscription.route, &listed)
                 });
             }
-            if known(&given_up, withdrawals) < stats.dead_lettered {
-                oracle.violate(miscount(subscription.route, given_up.len(), withdrawals, &stats));
+            if known(&listed, withdrawals) < stats.dead_lettered {
+                oracle.violate(miscount(subscription.route, listed.len(), withdrawals, &stats));
             }
         }
         Ok(())
@@ -63,8 +63,8 @@ impl<'a> Accounting<'a> {
             let withdrawals = self.withdrawals(subscription)?;
             let route = subscription.route;
             let mut oracle = self.world.oracle.lock();
-            dead_letters.iter().for_each(|letter| self.world.count_dead_letter(letter.reason));
-            let given_up = self.verify_dead_letters(&mut oracle, route, &dead_letters);
+            dead_letters.iter().for_each(|dead_letter| self.world.count_dead_letter(dead_letter.reason));
+            let listed = self.verify_dead_letters(&mut oracle, route, &dead_letters);
             let due: Vec<EventName> = oracle.stored().filter(|name| route.matches(*name)).collect();
             self.world.trace.add(format_args!("{} has {stats:?}", route.path));
             let uncertain = oracle.uncertain().filter(|name| route.matches(*name)).count();
@@ -83,39 +83,39 @@ impl<'a> Accounting<'a> {
             if stats.matched != settled + stats.pending || expired + stats.cancelled > 0 {
                 oracle.violate(format!("{}: the counts do not add up: {stats:?}", route.path));
             }
-            oracle.verify(|oracle| completeness::check_undelivered(&oracle.ledger, route, &given_up));
-            if stats.dead_lettered != known(&given_up, withdrawals) {
-                oracle.violate(miscount(route, given_up.len(), withdrawals, &stats));
+            oracle.verify(|oracle| completeness::check_undelivered(&oracle.ledger, route, &listed));
+            if stats.dead_lettered != known(&listed, withdrawals) {
+                oracle.violate(miscount(route, listed.len(), withdrawals, &stats));
             }
             if may_expire && stats.expired > 0 {
                 continue;
             }
-            oracle.all_settled(route, &due, &given_up);
+            oracle.all_settled(route, &due, &listed);
         }
         Ok(())
     }
 
     /// Redrives or purges either one or all of each subscription's dead letters.
     pub(crate) async fn redrive(&self) -> anyhow::Result<()> {
-        let dice = &self.world.dice;
+        let rng = &self.world.rng;
         for subscription in &self.account.subscriptions {
             let mut dead_letters = self.dead_letters(subscription).await?;
             if dead_letters.is_empty() {
                 continue;
             }
-            if dice.chance(50) {
+            if rng.chance(50) {
                 let chosen =
-                    usize::try_from(dice.below(dead_letters.len() as u64)).expect("an index of a list");
+                    usize::try_from(rng.below(dead_letters.len() as u64)).expect("an index of a list");
                 dead_letters = vec![dead_letters.swap_remove(chosen)];
             }
-            let (kind, what) = if dice.chance(PURGE_CHANCE) {
+            let (kind, what) = if rng.chance(PURGE_CHANCE) {
                 (RedriveKind::Purge, "dead letters were purged")
             } else {
                 (RedriveKind::Deliver, "dead letters were redriven")
             };
             // Record this first, because the redrive may start even if the request fails.
             self.withdraw(subscription.route, &dead_letters, kind);
-            let ids = dead_letters.into_iter().map(|letter| letter.id).collect();
+            let ids = dead_letters.into_iter().map(|dead_letter| dead_letter.id).collect();
             let request = RedriveRequest {
                 subscription_id: subscription.id.clone(),
                 kind,
@@ -133,8 +133,8 @@ impl<'a> Accounting<'a> {
 
     fn withdraw(&self, route: Route, dead_letters: &[DeadLetter], kind: RedriveKind) {
         let mut oracle = self.world.oracle.lock();
-        for letter in dead_letters {
-            if let Some(name) = oracle.dead_letter(route, letter, self.world.retention) {
+        for dead_letter in dead_letters {
+            if let Some(name) = oracle.dead_letter(route, dead_letter, self.world.retention) {
                 oracle.ledger.withdraw(route, name, kind);
             }
         }
@@ -168,14 +168,14 @@ impl<'a> Accounting<'a> {
         route: Route,
         dead_letters: &[DeadLetter],
     ) -> DeadLetters<'static> {
-        let mut given_up = DeadLetters::new();
-        for letter in dead_letters {
-            let Some(name) = oracle.dead_letter(route, letter, self.world.retention) else { continue };
-            if given_up.insert(name, letter.reason).is_some() {
+        let mut listed = DeadLetters::new();
+        for dead_letter in dead_letters {
+            let Some(name) = oracle.dead_letter(route, dead_letter, self.world.retention) else { continue };
+            if listed.insert(name, dead_letter.reason).is_some() {
                 oracle.violate(format!("{} lists two dead letters of {name}", route.path));
             }
         }
-        given_up
+        listed
     }
 
     fn stats(&self, subscription: &RoutedSubscription) -> anyhow::Result<SubscriptionStats> {

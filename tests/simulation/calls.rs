@@ -6,7 +6,7 @@ use fanfare_raft::Timing;
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
-use crate::{invariants::refusals::is_certain, producer::PRODUCERS};
+use crate::{invariants::rejections::is_definite, producer::PRODUCERS};
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct CallCounts {
@@ -15,7 +15,7 @@ pub(crate) struct CallCounts {
     pub(crate) begun: u64,
     /// The number of calls that reported a definite outcome for every event.
     pub(crate) certain: u64,
-    pub(crate) refused_for_full_disk: u64,
+    pub(crate) rejected_for_full_disk: u64,
     /// The start time of the most recent call whose acknowledgement took longer than a heartbeat interval.
     pub(crate) late_ack: Option<Instant>,
 }
@@ -36,13 +36,13 @@ impl<'a> Call<'a> {
     }
 
     /// Records the response and returns the call's latency.
-    pub(crate) fn answer(self, outcomes: &[Result<Committed, Rejection>]) -> Duration {
+    pub(crate) fn complete(self, outcomes: &[Result<Committed, Rejection>]) -> Duration {
         let (mut counts, waited) = (self.counts.lock(), self.began.elapsed());
-        let refusals = || outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
-        counts.certain += u64::from(refusals().all(is_certain));
+        let rejections = || outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
+        counts.certain += u64::from(rejections().all(is_definite));
         let is_full =
-            |refusal: &Rejection| matches!(refusal, Rejection::Append(AppendError::DiskFull { .. }));
-        counts.refused_for_full_disk += u64::from(refusals().any(is_full));
+            |rejection: &Rejection| matches!(rejection, Rejection::Append(AppendError::DiskFull { .. }));
+        counts.rejected_for_full_disk += u64::from(rejections().any(is_full));
         let is_late = waited > Duration::from_millis(Timing::default().heartbeat_ms);
         if is_late && outcomes.iter().any(Result::is_ok) {
             counts.late_ack = counts.late_ack.max(Some(self.began));

@@ -26,22 +26,22 @@ use tokio_util::task::TaskTracker;
 
 use self::{
     faults::Injector,
-    member::{Member, MemberLife},
+    member::{Member, MemberIncarnation},
 };
 use crate::{
     accounting::Accounting,
     closing,
+    incarnation::{end_at_panic, runtime, tick},
     invariants::replicas::NodeState,
-    ledger::LifeStart,
-    life::{end_at_panic, runtime, tick},
+    ledger::IncarnationStart,
     node::{NODES, PARTITIONS, partitions},
     producer::{PRODUCERS, Producer},
     reader,
-    receiver::Mood,
+    receiver::ReceiverMode,
     retention::Retention,
     seed,
     setup::Account,
-    world::{Dice, End, Power, Topology, World},
+    world::{End, Power, SharedRng, Topology, World},
 };
 
 /// The simulated time within which nodes must start, provided that they have a quorum.
@@ -56,23 +56,27 @@ const PRODUCER_PAUSE_MS_MAX: u64 = 120;
 
 /// Runs `seed` and prints the verdict as a line of JSON, preceded by the trace if `prints` is set.
 pub(crate) fn run(seed: u64, prints: bool) -> ExitCode {
-    let dice = Dice::new(seed);
-    let keys = seed::first_key(&dice);
-    let world = seed::world(seed, &dice, Retention::draw(&dice), Topology::Cluster, prints);
-    world.oracle.lock().ledger.begin_life(LifeStart { has_peers: true, ..LifeStart::default() });
+    let rng = SharedRng::new(seed);
+    let keys = seed::first_key(&rng);
+    let world = seed::world(seed, &rng, Retention::draw(&rng), Topology::Cluster, prints);
+    world
+        .oracle
+        .lock()
+        .ledger
+        .begin_incarnation(IncarnationStart { has_peers: true, ..IncarnationStart::default() });
     let runtime = runtime(seed);
     fanfare_raft::seed_elections(seed);
     end_at_panic(&world, &Arc::new(Power::default()));
     let cluster = Arc::new(Cluster::new(world.clone()));
     let elapsed = runtime.block_on(async {
         let began = Instant::now();
-        let lived = tokio::select! {
+        let result = tokio::select! {
             biased;
-            lived = cluster.live(&keys) => lived,
+            result = cluster.execute(&keys) => result,
             () = cluster.first_violation() => Ok(()),
             () = tick(&world, 0) => unreachable!("the ticker never finishes"),
         };
-        if let Err(error) = lived {
+        if let Err(error) = result {
             world.oracle.lock().violate(format!("{error:#}"));
         }
         began.elapsed()
@@ -88,7 +92,7 @@ pub(crate) struct Cluster {
     world: Arc<World>,
     network: MemoryNetwork,
     members: Vec<Member>,
-    mood: Arc<Mutex<Mood>>,
+    receiver_mode: Arc<Mutex<ReceiverMode>>,
     tasks: TaskTracker,
     ends: Mutex<Vec<End>>,
     /// Set once the accounts have been created.
@@ -107,7 +111,7 @@ impl Cluster {
             world,
             network: MemoryNetwork::default(),
             members: (1..=NODES).map(Member::new).collect(),
-            mood: Arc::new(Mutex::new(Mood::Well)),
+            receiver_mode: Arc::new(Mutex::new(ReceiverMode::Healthy)),
             tasks: TaskTracker::new(),
             ends: Mutex::default(),
             accounts: OnceLock::new(),
@@ -122,7 +126,7 @@ impl Cluster {
     }
 
     fn any_member(&self) -> &Member {
-        &self.members[usize::try_from(self.world.dice.below(NODES)).expect("few nodes")]
+        &self.members[usize::try_from(self.world.rng.below(NODES)).expect("few nodes")]
     }
 
     fn is_damaged(&self, node: u64) -> bool {
@@ -140,9 +144,9 @@ impl Cluster {
     /// Exchanges wall clock readings between all running nodes, as happens when they connect.
     fn compare_clocks(&self) {
         let clocks = || self.members.iter().filter_map(|member| Some((member.number(), member.clock()?)));
-        for (hearing, clock) in clocks() {
-            for (heard, other) in clocks().filter(|(heard, _)| *heard != hearing) {
-                clock.hear(heard, other.own_unix_ms());
+        for (recipient, clock) in clocks() {
+            for (peer, other) in clocks().filter(|(peer, _)| *peer != recipient) {
+                clock.record_peer_time(peer, other.own_unix_ms());
             }
         }
     }
@@ -154,14 +158,14 @@ impl Cluster {
         }
     }
 
-    async fn live(self: &Arc<Self>, keys: &Mutex<Vec<fanfare_catalog::NewKey>>) -> anyhow::Result<()> {
+    async fn execute(self: &Arc<Self>, keys: &Mutex<Vec<fanfare_catalog::NewKey>>) -> anyhow::Result<()> {
         let started = try_join_all(self.members.iter().map(|member| member.start(self)));
         timeout(STARTED_WITHIN, started).await??;
         let first = self.members[0].running().expect("it has just started");
         let accounts = timeout(STARTED_WITHIN, Account::ensure_all(&first.node, keys)).await??;
         drop(first);
         let accounts = self.accounts.get_or_init(|| accounts).as_slice();
-        self.world.oracle.lock().know(accounts);
+        self.world.oracle.lock().register_accounts(accounts);
         self.world.trace.add(format_args!("ready"));
         self.world.trace.reset_logged();
         for (index, account) in (0..PRODUCERS).zip(accounts.iter().cycle()) {
@@ -171,7 +175,7 @@ impl Cluster {
         self.tasks.spawn(self.clone().read_often());
         self.tasks.spawn(self.clone().change_catalog());
         Injector::new(self).fail_often().await?;
-        *self.mood.lock() = Mood::Well;
+        *self.receiver_mode.lock() = ReceiverMode::Healthy;
         sleep(Duration::from_secs(2)).await;
         self.world.producers.lock().iter_mut().for_each(|producer| producer.end());
         self.settle(accounts).await?;
@@ -187,8 +191,9 @@ impl Cluster {
         self.is_quiet.store(true, Ordering::Relaxed);
         let deadline = Instant::now() + CONVERGED_WITHIN;
         loop {
-            let lives = self.members.iter().filter_map(Member::running);
-            let states: Vec<NodeState> = lives.map(|life| NodeState::of(&life.node)).collect();
+            let incarnations = self.members.iter().filter_map(Member::running);
+            let states: Vec<NodeState> =
+                incarnations.map(|incarnation| NodeState::of(&incarnation.node)).collect();
             let compared = states[1..].iter().try_for_each(|state| states[0].check_equal(state));
             if compared.is_ok() || Instant::now() >= deadline {
                 return compared;
@@ -199,24 +204,24 @@ impl Cluster {
 
     /// Runs producer `index`, publishing each batch through a random running node.
     async fn produce(self: Arc<Self>, index: u32, tenant: fanfare_catalog::Tenant) {
-        let dice = &self.world.dice;
+        let rng = &self.world.rng;
         loop {
-            let chosen = usize::try_from(dice.below(NODES)).expect("few nodes");
-            if let Some(life) =
+            let chosen = usize::try_from(rng.below(NODES)).expect("few nodes");
+            if let Some(incarnation) =
                 self.members[chosen].running().filter(|_| !self.is_quiet.load(Ordering::Relaxed))
             {
                 let producer = Producer {
                     index,
                     world: self.world.clone(),
-                    power: life.power.clone(),
-                    ingest: life.node.ingest.clone(),
+                    power: incarnation.power.clone(),
+                    ingest: incarnation.node.ingest.clone(),
                     tenant,
                     pause_ms_max: PRODUCER_PAUSE_MS_MAX,
                 };
-                drop(life);
+                drop(incarnation);
                 drop(timeout(PRODUCER_TIMEOUT, producer.step()).await);
             }
-            sleep(Duration::from_millis(dice.below(PRODUCER_PAUSE_MS_MAX))).await;
+            sleep(Duration::from_millis(rng.below(PRODUCER_PAUSE_MS_MAX))).await;
         }
     }
 
@@ -229,10 +234,10 @@ impl Cluster {
                 Instant::now() < deadline,
                 "not everything was delivered in {SETTLED_WITHIN:?}: {error:#}"
             );
-            let life = self.any_member().running();
+            let incarnation = self.any_member().running();
             for account in accounts {
-                if let Some(life) = &life {
-                    closing::publish(&self.world, &life.node, account, &mut number).await;
+                if let Some(incarnation) = &incarnation {
+                    closing::publish(&self.world, &incarnation.node, account, &mut number).await;
                 }
             }
             // Let the delivery progress for these events replicate before publishing more.
@@ -245,11 +250,11 @@ impl Cluster {
     async fn redrive(&self, accounts: &[Account]) -> anyhow::Result<()> {
         let deadline = Instant::now() + SETTLED_WITHIN;
         for account in accounts {
-            let Some(life) = self.any_member().running() else { continue };
-            Accounting::new(&self.world, &life.node, account).redrive().await?;
+            let Some(incarnation) = self.any_member().running() else { continue };
+            Accounting::new(&self.world, &incarnation.node, account).redrive().await?;
             for member in &self.members {
-                let Some(life) = member.running() else { continue };
-                let checker = Accounting::new(&self.world, &life.node, account);
+                let Some(incarnation) = member.running() else { continue };
+                let checker = Accounting::new(&self.world, &incarnation.node, account);
                 while checker.redrives_run().await? {
                     ensure!(
                         Instant::now() < deadline,
@@ -270,10 +275,10 @@ impl Cluster {
         self.check_members()?;
         for member in &self.members {
             let number = member.number();
-            let Some(life) = member.running() else { anyhow::bail!("node {number} is not running") };
+            let Some(incarnation) = member.running() else { anyhow::bail!("node {number} is not running") };
             for partition in 0..PARTITIONS {
                 let positions =
-                    *life.node.directory.local(PartitionId::events(partition))?.positions().borrow();
+                    *incarnation.node.directory.local(PartitionId::events(partition))?.positions().borrow();
                 let promised_end = self.world.oracle.lock().promised_end(partition);
                 ensure!(
                     positions.high_watermark.0 >= promised_end
@@ -283,7 +288,8 @@ impl Cluster {
             }
             for account in accounts {
                 for subscription in &account.subscriptions {
-                    let stats = life.node.control.subscription_stats(account.tenant, &subscription.id)?;
+                    let stats =
+                        incarnation.node.control.subscription_stats(account.tenant, &subscription.id)?;
                     ensure!(stats.pending == 0, "node {number}: {} has {stats:?}", subscription.route.path);
                 }
             }
@@ -294,10 +300,10 @@ impl Cluster {
     /// Checks on every node that no replica is damaged and that each Raft group's members match the catalog.
     fn check_members(&self) -> anyhow::Result<()> {
         for member in &self.members {
-            let Some(life) = member.running() else {
+            let Some(incarnation) = member.running() else {
                 anyhow::bail!("node {} is not running", member.number())
             };
-            let MemberLife { number, node, .. } = &*life;
+            let MemberIncarnation { number, node, .. } = &*incarnation;
             let cluster = node.catalog.view().cluster.clone();
             let brokers: BTreeSet<ReplicaId> = cluster.brokers.keys().map(|id| ReplicaId(id.0)).collect();
             let members = node.catalog.members();
@@ -317,14 +323,16 @@ impl Cluster {
 
     /// Checks that a node has every acknowledged event and the correct counters.
     async fn verify(&self, member: &Member, accounts: &[Account]) -> anyhow::Result<()> {
-        let Some(life) = member.running() else { anyhow::bail!("node {} is not running", member.number()) };
-        self.check_catalog(&life).await?;
+        let Some(incarnation) = member.running() else {
+            anyhow::bail!("node {} is not running", member.number())
+        };
+        self.check_catalog(&incarnation).await?;
         for partition in 0..PARTITIONS {
-            let positions = life.node.directory.local(PartitionId::events(partition))?.positions();
+            let positions = incarnation.node.directory.local(PartitionId::events(partition))?.positions();
             let before = *positions.borrow();
             let mut events = Vec::new();
             for account in accounts.iter().filter(|account| account.partition == partition) {
-                events.extend(reader::read(&self.world, &life.node, account).await?);
+                events.extend(reader::read(&self.world, &incarnation.node, account).await?);
             }
             let log_start = positions.borrow().log_start.0;
             self.world.check_trim(partition, log_start);
@@ -333,7 +341,7 @@ impl Cluster {
             oracle.read(partition, before.log_start.0, log_start..end, &events);
         }
         for account in accounts {
-            Accounting::new(&self.world, &life.node, account).check().await?;
+            Accounting::new(&self.world, &incarnation.node, account).check().await?;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     faults::DISK_FULL,
-    world::{Dice, End, Machine, Power, World},
+    world::{End, Machine, Power, SharedRng, World},
 };
 
 /// A path fragment that matches one partition's segments. Matching on `.seg` would miss most of them, because an open
@@ -26,7 +26,7 @@ pub(crate) const SEGMENTS: &str = "/events-0/";
 /// The power-loss style that tears every write. Random styles are drawn from the values below it.
 const TEARING: u64 = 4;
 
-/// The disk during one life of a node.
+/// The disk during one incarnation of a node.
 #[derive(Clone)]
 pub(crate) struct SimulatedDisk {
     shared: Arc<Shared>,
@@ -42,7 +42,7 @@ struct Shared {
 
 /// A point between two disk operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub(crate) enum CrashPoint {
     /// After this many operations.
     Operation(u64),
     /// After `passing` operations on files whose path contains `part`.
@@ -52,8 +52,8 @@ pub(crate) enum Moment {
     BeforeSync { part: &'static str, passing: u64 },
 }
 
-impl Moment {
-    /// Counts the operation `what` on `path`. Returns `true` if the life ends before it.
+impl CrashPoint {
+    /// Counts the operation `what` on `path`. Returns `true` if the incarnation ends before it.
     fn pass(&mut self, what: &str, path: &Path) -> bool {
         let is_at = |part: &str| path.to_string_lossy().contains(part);
         match self {
@@ -77,15 +77,15 @@ impl Moment {
 #[derive(Default)]
 struct DiskState {
     operations: u64,
-    /// When and how to end the life between two operations.
-    ending: Option<(Moment, End)>,
+    /// When and how to end the incarnation between two operations.
+    ending: Option<(CrashPoint, End)>,
     /// The number of operations that failed because of an injected fault.
     failures: u64,
     /// Whether a power loss tears every unsynced write.
     tears: bool,
-    /// The effects of the power loss that ended this life.
+    /// The effects of the power loss that ended this incarnation.
     losses: Losses,
-    /// The disk contents for the next life.
+    /// The disk contents for the next incarnation.
     left: Option<MemoryFileSystem>,
 }
 
@@ -99,12 +99,12 @@ impl SimulatedDisk {
         &self.shared.memory
     }
 
-    /// Ends the life at `moment`, if it is reached.
-    pub(crate) fn end_at(&self, moment: Moment, end: End) {
-        self.shared.state.lock().ending = Some((moment, end));
+    /// Ends the incarnation at `crash_point`, if it is reached.
+    pub(crate) fn end_at(&self, crash_point: CrashPoint, end: End) {
+        self.shared.state.lock().ending = Some((crash_point, end));
     }
 
-    /// Returns the number of operations that failed in this life.
+    /// Returns the number of operations that failed in this incarnation.
     pub(crate) fn failures(&self) -> u64 {
         self.shared.state.lock().failures
     }
@@ -118,13 +118,13 @@ impl SimulatedDisk {
         self.shared.state.lock().losses
     }
 
-    /// Ends the life now.
+    /// Ends the incarnation now.
     pub(crate) fn end_now(&self, end: End) {
         self.shared.end(&mut self.shared.state.lock(), end);
     }
 
-    /// Passes the disk, in the state in which this life left it, to the next life.
-    pub(crate) fn hand_over(&self) {
+    /// Passes the disk, in the state in which this incarnation left it, to the next incarnation.
+    pub(crate) fn save_to_machine(&self) {
         let left = self.shared.state.lock().left.take();
         // A graceful shutdown loses nothing.
         let left = left.unwrap_or_else(|| self.shared.memory.crashed(|_| Keep::All));
@@ -137,14 +137,14 @@ impl Shared {
         if state.left.is_some() || self.power.is_off() {
             return;
         }
-        let dice = &self.world.dice;
+        let rng = &self.world.rng;
         let mut losses = Losses::default();
         let view = self.machine.view.lock().detached();
         let left = match end {
             End::PowerLoss => {
                 view.crash();
-                let style = if state.tears { TEARING } else { dice.below(TEARING) };
-                self.memory.crashed(|unsynced| losses.keep(dice, style, &unsynced))
+                let style = if state.tears { TEARING } else { rng.below(TEARING) };
+                self.memory.crashed(|unsynced| losses.keep(rng, style, &unsynced))
             }
             End::Kill | End::Stop | End::Exit(_) => self.memory.crashed(|_| Keep::All),
         };
@@ -161,11 +161,13 @@ impl Shared {
         if self.power.is_off() {
             return;
         }
-        if let Some((moment, end)) = state.ending.take_if(|(moment, _)| moment.pass(what, path)) {
-            if let Moment::BeforeSync { part, .. } = moment {
+        if let Some((crash_point, end)) =
+            state.ending.take_if(|(crash_point, _)| crash_point.pass(what, path))
+        {
+            if let CrashPoint::BeforeSync { part, .. } = crash_point {
                 self.world.count(match part {
-                    ".seg" | SEGMENTS => "a life ended right before the sync of a segment",
-                    _ => "a life ended right before another sync",
+                    ".seg" | SEGMENTS => "an incarnation ended right before the sync of a segment",
+                    _ => "an incarnation ended right before another sync",
                 });
             }
             self.end(&mut state, end);
@@ -210,15 +212,15 @@ pub(crate) struct Losses {
 }
 
 impl Losses {
-    fn keep(&mut self, dice: &Dice, style: u64, unsynced: &Unsynced) -> Keep {
+    fn keep(&mut self, rng: &SharedRng, style: u64, unsynced: &Unsynced) -> Keep {
         let keep = match style {
             0 => Keep::Nothing,
-            1 if dice.chance(90) => Keep::All,
-            TEARING => Keep::Sectors(dice.next()),
-            _ => match dice.below(3) {
+            1 if rng.chance(90) => Keep::All,
+            TEARING => Keep::Sectors(rng.next()),
+            _ => match rng.below(3) {
                 0 => Keep::All,
                 1 => Keep::Nothing,
-                _ => Keep::Sectors(dice.next()),
+                _ => Keep::Sectors(rng.next()),
             },
         };
         match (keep, unsynced) {

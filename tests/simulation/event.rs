@@ -28,7 +28,7 @@ pub(crate) struct EventName {
 }
 
 /// A partition and offset in the `events` stream.
-pub(crate) type Place = (u16, u64);
+pub(crate) type EventPosition = (u16, u64);
 
 /// An event as a reader sees it.
 pub(crate) struct SeenEvent {

@@ -7,7 +7,7 @@ pub(crate) mod durability;
 pub(crate) mod idempotence;
 pub(crate) mod log_order;
 pub(crate) mod offsets;
-pub(crate) mod refusals;
+pub(crate) mod rejections;
 
 pub(crate) mod completeness;
 pub(crate) mod cursors;

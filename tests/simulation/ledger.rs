@@ -10,26 +10,26 @@ use crate::{event::EventName, setup::Route};
 /// with each restart of a single node, and with each failover in a cluster.
 pub(crate) type Tenure = u32;
 
-/// The conditions at the start of a life.
+/// The conditions at the start of an incarnation.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LifeStart {
-    /// The previous life ended with a graceful shutdown and no disk faults, so all deliveries are recorded.
+pub(crate) struct IncarnationStart {
+    /// The previous incarnation ended with a graceful shutdown and no disk faults, so all deliveries are recorded.
     pub(crate) after_stop: bool,
     /// The partition with a flipped bit. After a read error, its leader restarts from the replicated progress and may
     /// redeliver up to one window, as after a crash.
     pub(crate) damaged: Option<u16>,
     /// The disk lost data that it had reported as synced, so any event may be redelivered.
-    pub(crate) deceived: bool,
-    /// Failovers to other nodes can happen during this life.
+    pub(crate) lost_synced_data: bool,
+    /// Failovers to other nodes can happen during this incarnation.
     pub(crate) has_peers: bool,
 }
 
 /// The receiver's response to one event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
-    /// The event was accepted. `heard` is set if the response reaches the node in time.
+pub(crate) enum Outcome {
+    /// The event was accepted. `confirmed` is set if the response reaches the node in time.
     Accepted {
-        heard: bool,
+        confirmed: bool,
     },
     Rejected,
     Failed,
@@ -37,9 +37,9 @@ pub(crate) enum Answer {
 
 #[derive(Default)]
 pub(crate) struct Ledger {
-    /// The number of the current life, starting at 1.
-    pub(crate) life: u32,
-    pub(crate) start: LifeStart,
+    /// The number of the current incarnation, starting at 1.
+    pub(crate) incarnation: u32,
+    pub(crate) start: IncarnationStart,
     pub(crate) requests: u64,
     /// Keyed by the subscription's URL path and the event key.
     keys: BTreeMap<(&'static str, u32), KeyDeliveries>,
@@ -59,7 +59,7 @@ struct KeyDeliveries {
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct EventDeliveries {
-    pub(crate) fate: Fate,
+    pub(crate) status: DeliveryStatus,
     /// The number of permanent rejections of requests that contained only this event.
     pub(crate) rejections: u32,
     /// The tenure in which the node received a success response, unless the event has been sent again since.
@@ -70,12 +70,12 @@ pub(crate) struct EventDeliveries {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum DeliveryStatus {
     #[default]
     Open,
     Accepted,
     /// A later event of the key arrived before this one was accepted, so this one must have been dead-lettered.
-    Passed,
+    Skipped,
 }
 
 /// One event of a request, with the ledger's state before it arrived.
@@ -93,13 +93,13 @@ pub(crate) struct Arrival {
 
 impl EventDeliveries {
     pub(crate) fn is_accepted(self) -> bool {
-        self.fate == Fate::Accepted
+        self.status == DeliveryStatus::Accepted
     }
 }
 
 impl Ledger {
-    pub(crate) fn begin_life(&mut self, start: LifeStart) {
-        self.life += 1;
+    pub(crate) fn begin_incarnation(&mut self, start: IncarnationStart) {
+        self.incarnation += 1;
         self.start = start;
     }
 
@@ -111,21 +111,27 @@ impl Ledger {
     }
 
     /// Records the response to a request that was sent in `tenure`.
-    pub(crate) fn answered(&mut self, route: Route, events: &[EventName], tenure: Tenure, answer: Answer) {
+    pub(crate) fn record_response(
+        &mut self,
+        route: Route,
+        events: &[EventName],
+        tenure: Tenure,
+        outcome: Outcome,
+    ) {
         for name in events {
             let key = self.key_with(route, *name);
             let event = &mut key.events[name.number as usize];
-            match answer {
-                Answer::Accepted { heard } => {
-                    event.confirmed_in = heard.then_some(tenure);
-                    event.fate = Fate::Accepted;
-                    if heard {
+            match outcome {
+                Outcome::Accepted { confirmed } => {
+                    event.confirmed_in = confirmed.then_some(tenure);
+                    event.status = DeliveryStatus::Accepted;
+                    if confirmed {
                         key.newest = key.newest.max(Some((tenure, name.number)));
                     }
                 }
                 // In a batch, another event may have caused the rejection.
-                Answer::Rejected if events.len() == 1 => event.rejections += 1,
-                Answer::Rejected | Answer::Failed => {}
+                Outcome::Rejected if events.len() == 1 => event.rejections += 1,
+                Outcome::Rejected | Outcome::Failed => {}
             }
         }
     }
@@ -148,7 +154,7 @@ impl Ledger {
 
     /// Returns `true` if the current leader may have no record of a response that was received in `tenure`.
     pub(crate) fn may_be_forgotten(&self, tenure: Tenure) -> bool {
-        tenure != self.life || self.start.deceived || self.start.has_peers
+        tenure != self.incarnation || self.start.lost_synced_data || self.start.has_peers
     }
 
     /// Returns the entry for the event's key, extended to include the event.
@@ -172,8 +178,8 @@ impl KeyDeliveries {
             self.newest_redriven.replace((tenure, name.number))
         } else {
             for (number, event) in (0..).zip(earlier) {
-                if event.fate == Fate::Open && !events.contains(&EventName { number, ..name }) {
-                    event.fate = Fate::Passed;
+                if event.status == DeliveryStatus::Open && !events.contains(&EventName { number, ..name }) {
+                    event.status = DeliveryStatus::Skipped;
                 }
             }
             if name.number == first_of_key { self.newest.replace((tenure, name.number)) } else { self.newest }

@@ -71,13 +71,13 @@ impl SimulatedParts {
         let fs: Arc<dyn FileSystem> = Arc::new(disk);
         let data_dir = Path::new(DATA_DIR);
         if let Some(peers) = &peers {
-            let place = ClusterMember { cluster: CLUSTER, node: peers.number };
-            Store::create(&environment, &fs, data_dir, SEGMENT_BYTES, place)?;
+            let membership = ClusterMember { cluster: CLUSTER, node: peers.number };
+            Store::create(&environment, &fs, data_dir, SEGMENT_BYTES, membership)?;
         }
         let store = Store::open(&environment, fs, data_dir, store_options(), Box::new(on_fatal))?;
-        let (host, founders) = match &peers {
+        let (host, initial_members) = match &peers {
             None => (Host::without_peers(store.clone(), environment.clone()), Vec::new()),
-            Some(peers) => (peers.host(&store, &environment), founders()),
+            Some(peers) => (peers.host(&store, &environment), initial_members()),
         };
         let policy = EgressPolicy { allow_http: true, ..EgressPolicy::default() };
         let view = ViewStorage::Memory(machine.view.lock().clone());
@@ -93,7 +93,7 @@ impl SimulatedParts {
             catalog: CatalogOptions {
                 partitions: PARTITIONS,
                 snapshot_entries: 8,
-                founders,
+                initial_members,
                 ..CatalogOptions::default()
             },
             streams: streams(world.retention),
@@ -120,7 +120,7 @@ impl Peers {
     }
 }
 
-fn founders() -> Vec<Member> {
+fn initial_members() -> Vec<Member> {
     let addresses: Vec<_> = (1..=NODES).map(|node| format!("node-{node}")).collect();
     InitialMembers::new(&addresses[0], &addresses).expect("three addresses").members()
 }

@@ -13,7 +13,7 @@ use fanfare_model::Event;
 use serde_json::Value;
 
 use crate::{
-    event::{EventName, Place, SeenEvent},
+    event::{EventName, EventPosition, SeenEvent},
     invariants::{
         completeness::{self, DeadLetters},
         cursors::Cursors,
@@ -22,10 +22,10 @@ use crate::{
         leaders::Leaders,
         log_order,
         offsets::{self, Offsets},
-        refusals::Refusals,
+        rejections::Rejections,
         repeats::{self, Repeats},
     },
-    ledger::{Answer, Arrival, Ledger, LifeStart, Tenure},
+    ledger::{Arrival, IncarnationStart, Ledger, Outcome, Tenure},
     retention::Retention,
     setup::{Account, Route},
     trace::Takeovers,
@@ -36,12 +36,12 @@ pub(crate) struct Oracle {
     /// The partition of each account.
     partitions: BTreeMap<u32, u16>,
     /// Events that their producer abandoned without an acknowledgement. They may or may not be stored.
-    given_up: BTreeSet<EventName>,
+    abandoned: BTreeSet<EventName>,
     pub(crate) acknowledged: BTreeSet<EventName>,
     pub(crate) ledger: Ledger,
     offsets: Offsets,
     identities: Identities,
-    refusals: Refusals,
+    rejections: Rejections,
     cursors: Cursors,
     pub(crate) repeats: Repeats,
     pub(crate) leaders: Leaders,
@@ -71,13 +71,13 @@ impl Oracle {
         }
     }
 
-    pub(crate) fn know(&mut self, accounts: &[Account]) {
+    pub(crate) fn register_accounts(&mut self, accounts: &[Account]) {
         self.partitions.extend(accounts.iter().map(|account| (account.number, account.partition)));
     }
 
     /// Records that a producer started a call with this event.
     pub(crate) fn sent(&mut self, name: EventName) {
-        self.refusals.send(name);
+        self.rejections.send(name);
     }
 
     /// Records the outcome that a producer received after `waited`.
@@ -89,51 +89,51 @@ impl Oracle {
     ) {
         let committed = match outcome {
             Ok(committed) => committed,
-            Err(refusal) => return self.refusals.refuse(name, refusal),
+            Err(rejection) => return self.rejections.reject(name, rejection),
         };
         self.acknowledged.insert(name);
-        let place = (committed.partition, committed.offset.0);
+        let position = (committed.partition, committed.offset.0);
         self.verify(|oracle| match committed.duplicate {
-            true => oracle.refusals.check_duplicate(name, waited),
-            false => oracle.identities.acknowledge_as_new(name, place),
+            true => oracle.rejections.check_duplicate(name, waited),
+            false => oracle.identities.acknowledge_as_new(name, position),
         });
-        self.put(name, place);
+        self.put(name, position);
     }
 
     /// Records that a producer stopped retrying an event, which may still be stored.
     pub(crate) fn abandon(&mut self, name: EventName) {
-        self.given_up.insert(name);
+        self.abandoned.insert(name);
     }
 
     /// Returns the abandoned events that may be stored but have not been read.
     pub(crate) fn uncertain(&self) -> impl Iterator<Item = EventName> {
-        self.given_up.iter().copied().filter(|name| !self.is_stored(*name))
+        self.abandoned.iter().copied().filter(|name| !self.is_stored(*name))
     }
 
     /// Returns `true` if the event was acknowledged or read.
     pub(crate) fn is_stored(&self, name: EventName) -> bool {
-        self.identities.places().contains_key(&name)
+        self.identities.positions().contains_key(&name)
     }
 
     /// Returns every event that is known to have been stored.
     pub(crate) fn stored(&self) -> impl Iterator<Item = EventName> {
-        self.identities.places().keys().copied()
+        self.identities.positions().keys().copied()
     }
 
     /// Checks the rejection that a producer received for reusing an event ID.
-    pub(crate) fn conflicted(&mut self, name: EventName, refusal: &Rejection) {
-        if let Rejection::Conflict { partition, offset } = refusal {
+    pub(crate) fn conflicted(&mut self, name: EventName, rejection: &Rejection) {
+        if let Rejection::Conflict { partition, offset } = rejection {
             self.verify(|oracle| oracle.identities.check_conflict(name, (*partition, offset.0)));
         }
     }
 
-    /// Records that the event is durably stored at `place`.
-    fn put(&mut self, name: EventName, place: Place) {
+    /// Records that the event is durably stored at `position`.
+    fn put(&mut self, name: EventName, position: EventPosition) {
         self.verify(|oracle| {
-            oracle.offsets.put(name, place)?;
-            oracle.identities.put(name, place)?;
-            oracle.refusals.check_stored(name)?;
-            log_order::check(name, oracle.identities.places(), &oracle.given_up)
+            oracle.offsets.put(name, position)?;
+            oracle.identities.put(name, position)?;
+            oracle.rejections.check_stored(name)?;
+            log_order::check(name, oracle.identities.positions(), &oracle.abandoned)
         });
     }
 
@@ -145,12 +145,12 @@ impl Oracle {
     /// Checks what all accounts read from a partition, starting at `log_start`. It must cover every offset in `whole`.
     pub(crate) fn read(&mut self, partition: u16, log_start: u64, whole: Range<u64>, events: &[SeenEvent]) {
         for event in events {
-            let place = (partition, event.offset);
+            let position = (partition, event.offset);
             self.verify(|_| {
-                offsets::check_retained(place, log_start)?;
-                durability::check_bytes(event, place)
+                offsets::check_retained(position, log_start)?;
+                durability::check_bytes(event, position)
             });
-            self.put(event.name, place);
+            self.put(event.name, position);
         }
         self.verify(|_| durability::check_whole(partition, whole, events));
     }
@@ -174,10 +174,10 @@ impl Oracle {
             if !name.is_json(body) {
                 self.violate(format!("{path} got {name} as {body}"));
             }
-            self.verify(|oracle| oracle.refusals.check_stored(*name));
+            self.verify(|oracle| oracle.rejections.check_stored(*name));
         }
         let partition = self.partitions[&route.account];
-        let tenure = self.ledger.life + takeovers[usize::from(partition)];
+        let tenure = self.ledger.incarnation + takeovers[usize::from(partition)];
         for arrival in self.ledger.request(route, &events, tenure) {
             self.verify(|oracle| oracle.check_arrival(node, partition, &arrival));
         }
@@ -185,14 +185,14 @@ impl Oracle {
     }
 
     fn check_arrival(&mut self, node: u64, partition: u16, arrival: &Arrival) -> anyhow::Result<()> {
-        let LifeStart { after_stop, damaged, deceived, has_peers } = self.ledger.start;
+        let IncarnationStart { after_stop, damaged, lost_synced_data, has_peers } = self.ledger.start;
         // Redrives are sent by the leader of the dead-letter partition, whose tenures are not tracked.
-        if deceived || damaged == Some(partition) || has_peers && arrival.before.is_redriven {
+        if lost_synced_data || damaged == Some(partition) || has_peers && arrival.before.is_redriven {
             return Ok(());
         }
         self.leaders.check_sender(node, partition, arrival)?;
         // An abandoned event may be stored after later events of its key.
-        if !self.given_up.contains(&arrival.name) {
+        if !self.abandoned.contains(&arrival.name) {
             delivery_order::check(arrival)?;
         }
         if after_stop {
@@ -201,8 +201,8 @@ impl Oracle {
         self.repeats.add(arrival)
     }
 
-    pub(crate) fn answered(&mut self, request: &OpenRequest, answer: Answer) {
-        self.ledger.answered(request.route, &request.events, request.tenure, answer);
+    pub(crate) fn record_response(&mut self, request: &OpenRequest, outcome: Outcome) {
+        self.ledger.record_response(request.route, &request.events, request.tenure, outcome);
     }
 
     /// Records that a leader reports all events of `route` below `offset` as settled.
@@ -223,23 +223,24 @@ impl Oracle {
     pub(crate) fn dead_letter(
         &mut self,
         route: Route,
-        letter: &DeadLetter,
+        dead_letter: &DeadLetter,
         retention: Retention,
     ) -> Option<EventName> {
-        let event = Event::parse(&letter.event).ok();
+        let event = Event::parse(&dead_letter.event).ok();
         let name = event.and_then(|event| EventName::parse(route.account, event.id));
-        let Some(name) = name.filter(|name| route.matches(*name) && letter.event == name.encode()) else {
+        let Some(name) = name.filter(|name| route.matches(*name) && dead_letter.event == name.encode())
+        else {
             self.violate(format!(
-                "{} has a dead letter that matches none of its events: {letter:?}",
+                "{} has a dead letter that matches none of its events: {dead_letter:?}",
                 route.path
             ));
             return None;
         };
-        let place = (letter.partition, letter.offset.0);
-        if self.identities.places().get(&name).is_some_and(|known| *known != place) {
-            self.violate(format!("the dead letter of {name} has the wrong position {place:?}"));
+        let position = (dead_letter.partition, dead_letter.offset.0);
+        if self.identities.positions().get(&name).is_some_and(|known| *known != position) {
+            self.violate(format!("the dead letter of {name} has the wrong position {position:?}"));
         }
-        self.verify(|oracle| completeness::check_reason(&oracle.ledger, route, name, letter, retention));
+        self.verify(|oracle| completeness::check_reason(&oracle.ledger, route, name, dead_letter, retention));
         Some(name)
     }
 }

@@ -24,13 +24,18 @@ pub(crate) struct ProducerState {
     /// The unacknowledged events, in order.
     pending: Vec<EventName>,
     /// When each event was created, in simulated microseconds since the first startup.
-    made_us: BTreeMap<EventName, u64>,
+    created_us: BTreeMap<EventName, u64>,
     is_ended: bool,
 }
 
 impl ProducerState {
     pub(crate) fn new(keys: u32) -> Self {
-        Self { next: vec![0; keys as usize], pending: Vec::new(), made_us: BTreeMap::new(), is_ended: false }
+        Self {
+            next: vec![0; keys as usize],
+            pending: Vec::new(),
+            created_us: BTreeMap::new(),
+            is_ended: false,
+        }
     }
 
     pub(crate) fn pending(&self) -> &[EventName] {
@@ -43,8 +48,8 @@ impl ProducerState {
 
     /// Returns `true` if the event is recent enough to be republished at `now_us`.
     fn may_repeat(&self, name: EventName, now_us: u64, age_us_max: u64) -> bool {
-        let made_us = self.made_us.get(&name).copied().unwrap_or_default();
-        now_us.saturating_sub(made_us) <= age_us_max
+        let created_us = self.created_us.get(&name).copied().unwrap_or_default();
+        now_us.saturating_sub(created_us) <= age_us_max
     }
 
     pub(crate) fn end(&mut self) {
@@ -52,7 +57,7 @@ impl ProducerState {
     }
 }
 
-/// One producer in one life of the node.
+/// One producer in one incarnation of the node.
 pub(crate) struct Producer {
     pub(crate) index: u32,
     pub(crate) world: Arc<World>,
@@ -66,7 +71,7 @@ impl Producer {
     pub(crate) async fn run(self) {
         loop {
             self.step().await;
-            sleep(Duration::from_millis(self.world.dice.below(self.pause_ms_max))).await;
+            sleep(Duration::from_millis(self.world.rng.below(self.pause_ms_max))).await;
         }
     }
 
@@ -75,7 +80,7 @@ impl Producer {
         if let Some(batch) = self.next_batch() {
             self.publish(&batch).await;
         }
-        match self.world.dice.below(20) {
+        match self.world.rng.below(20) {
             0 => self.repeat().await,
             1 => self.publish_conflict().await,
             _ => {}
@@ -89,8 +94,7 @@ impl Producer {
     }
 
     fn any_key(&self) -> u32 {
-        u32::try_from(self.world.dice.below(self.world.topology.keys_per_producer().into()))
-            .expect("few keys")
+        u32::try_from(self.world.rng.below(self.world.topology.keys_per_producer().into())).expect("few keys")
     }
 
     /// Returns the pending events, or new ones if none are pending.
@@ -110,12 +114,12 @@ impl Producer {
             if state.is_ended {
                 return None;
             }
-            for _ in 0..self.world.dice.between(1, BATCH_EVENTS_MAX) {
+            for _ in 0..self.world.rng.between(1, BATCH_EVENTS_MAX) {
                 let key = self.any_key();
                 let number = state.next[key as usize];
                 state.next[key as usize] += 1;
                 let name = self.name(key, number);
-                state.made_us.insert(name, now_us);
+                state.created_us.insert(name, now_us);
                 state.pending.push(name);
             }
         }
@@ -133,7 +137,7 @@ impl Producer {
             drop(call);
             return std::future::pending().await;
         }
-        let waited = call.answer(&outcomes);
+        let waited = call.complete(&outcomes);
         for (name, outcome) in batch.iter().zip(&outcomes) {
             world.trace.add(format_args!("outcome {name} {outcome:?}"));
             world.oracle.lock().record_outcome(*name, outcome, waited);
@@ -168,7 +172,7 @@ impl Producer {
                 oracle
                     .violate(format!("a different event with the ID of {name} was accepted: {committed:?}"));
             }
-            Err(refusal) => oracle.conflicted(name, refusal),
+            Err(rejection) => oracle.conflicted(name, rejection),
         }
     }
 
@@ -179,7 +183,7 @@ impl Producer {
         let first = self.name(key, 0);
         let pending = state.pending.iter().filter(|name| name.key == first.key).map(|name| name.number).min();
         let end = pending.unwrap_or(state.next[key as usize]);
-        let back = u32::try_from(self.world.dice.between(1, REPEATED_MAX)).expect("a small number");
+        let back = u32::try_from(self.world.rng.between(1, REPEATED_MAX)).expect("a small number");
         let number = end.checked_sub(back)?;
         let name = EventName { number, ..first };
         let (now_us, age_us_max) = (self.world.trace.now_us(), self.world.retention.repeat_age_us_max());

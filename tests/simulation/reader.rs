@@ -44,8 +44,8 @@ pub(crate) async fn read_from(
             let event = Event::parse(&stored.bytes).ok();
             let name = event.and_then(|event| EventName::parse(account.number, event.id));
             let Some(name) = name else {
-                let place = (account.partition, stored.offset);
-                world.oracle.lock().violate(format!("the event at {place:?} was never published"));
+                let position = (account.partition, stored.offset);
+                world.oracle.lock().violate(format!("the event at {position:?} was never published"));
                 continue;
             };
             let hash = xxh3_64(&stored.bytes);

@@ -20,7 +20,7 @@ use tokio_util::task::TaskTracker;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    ledger::Answer,
+    ledger::Outcome,
     world::{Power, World},
 };
 
@@ -32,13 +32,13 @@ const RESPONSE_DEADLINE_MS: u64 = 900;
 
 /// The receiver's current behavior.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mood {
+pub(crate) enum ReceiverMode {
     /// Promptly accepts everything except poison events.
-    Well,
+    Healthy,
     /// Promptly accepts everything, including poison events.
     Fixed,
     /// Accepts most requests, and fails the others in a variety of ways.
-    Shaky,
+    Flaky,
     /// Responds with 503.
     Failing,
     /// Responds with 429 and `Retry-After`.
@@ -46,23 +46,23 @@ pub(crate) enum Mood {
     /// Accepts connections but never responds.
     Hanging,
     /// Refuses connections.
-    Refusing,
+    RefusingConnections,
 }
 
-/// The network of one life.
+/// The network of one incarnation.
 pub(crate) struct SimulatedNetwork {
     /// The node that uses this network.
     pub(crate) node: u64,
     pub(crate) world: Arc<World>,
     pub(crate) power: Arc<Power>,
-    pub(crate) mood: Arc<Mutex<Mood>>,
+    pub(crate) receiver_mode: Arc<Mutex<ReceiverMode>>,
     pub(crate) tasks: TaskTracker,
 }
 
 impl NetworkStack for SimulatedNetwork {
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
         Box::pin(async move {
-            sleep(Duration::from_micros(self.world.dice.below(1_000))).await;
+            sleep(Duration::from_micros(self.world.rng.below(1_000))).await;
             assert_eq!(host, HOST, "unexpected destination");
             Ok(vec![SocketAddr::new(ADDRESS.ip(), port)])
         })
@@ -70,21 +70,22 @@ impl NetworkStack for SimulatedNetwork {
 
     fn connect(&self, _: SocketAddr) -> BoxFuture<'_, io::Result<Socket>> {
         Box::pin(async move {
-            sleep(Duration::from_micros(self.world.dice.below(3_000))).await;
-            if *self.mood.lock() == Mood::Refusing {
+            sleep(Duration::from_micros(self.world.rng.below(3_000))).await;
+            if *self.receiver_mode.lock() == ReceiverMode::RefusingConnections {
                 self.world.count("the receiver refused a connection");
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
-            let (near, far) = tokio::io::duplex(PIPE_BYTES);
+            let (client_end, server_end) = tokio::io::duplex(PIPE_BYTES);
             let sender = Sender { node: self.node, power: self.power.clone() };
-            let (world, mood) = (self.world.clone(), self.mood.clone());
+            let (world, receiver_mode) = (self.world.clone(), self.receiver_mode.clone());
             self.tasks.spawn(async move {
-                let service =
-                    service_fn(move |request| answer(world.clone(), sender.clone(), mood.clone(), request));
+                let service = service_fn(move |request| {
+                    respond(world.clone(), sender.clone(), receiver_mode.clone(), request)
+                });
                 // Ignore the error, which is how the receiver closes a connection without responding.
-                drop(http1::Builder::new().serve_connection(TokioIo::new(far), service).await);
+                drop(http1::Builder::new().serve_connection(TokioIo::new(server_end), service).await);
             });
-            Ok(Socket::Memory(near))
+            Ok(Socket::Memory(client_end))
         })
     }
 }
@@ -97,29 +98,29 @@ struct Sender {
 }
 
 /// How the receiver handles one request.
-enum Treatment {
-    Take { answers: bool, after_ms: u64 },
-    Refuse(StatusCode),
+enum Action {
+    Accept { responds: bool, after_ms: u64 },
+    Fail(StatusCode),
     Close,
     Hang,
 }
 
-impl Treatment {
-    fn answer(&self) -> Answer {
+impl Action {
+    fn outcome(&self) -> Outcome {
         match self {
-            Self::Take { answers, after_ms } => {
-                Answer::Accepted { heard: *answers && *after_ms < RESPONSE_DEADLINE_MS }
+            Self::Accept { responds, after_ms } => {
+                Outcome::Accepted { confirmed: *responds && *after_ms < RESPONSE_DEADLINE_MS }
             }
-            Self::Refuse(StatusCode::UNPROCESSABLE_ENTITY) => Answer::Rejected,
-            Self::Refuse(_) | Self::Close | Self::Hang => Answer::Failed,
+            Self::Fail(StatusCode::UNPROCESSABLE_ENTITY) => Outcome::Rejected,
+            Self::Fail(_) | Self::Close | Self::Hang => Outcome::Failed,
         }
     }
 }
 
-async fn answer(
+async fn respond(
     world: Arc<World>,
     Sender { node, power }: Sender,
-    mood: Arc<Mutex<Mood>>,
+    receiver_mode: Arc<Mutex<ReceiverMode>>,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, io::Error> {
     let path = request.uri().path().to_owned();
@@ -135,21 +136,21 @@ async fn answer(
     world.trace.add(format_args!("request {path} {ids:?} {:x}", xxh3_64(&body)));
     let request = world.oracle.lock().request(node, &path, &events, world.trace.takeovers());
     let request = request.ok_or(io::ErrorKind::InvalidData)?;
-    let treatment = treatment(&world, *mood.lock(), &ids);
-    let status = match treatment {
-        Treatment::Hang => {
+    let action = choose_action(&world, *receiver_mode.lock(), &ids);
+    let status = match action {
+        Action::Hang => {
             world.count("the receiver did not respond");
             return std::future::pending().await;
         }
-        Treatment::Close => {
+        Action::Close => {
             world.count("the receiver disconnected without responding");
             return Err(io::ErrorKind::ConnectionReset.into());
         }
-        Treatment::Refuse(status) => {
-            sleep(Duration::from_millis(world.dice.below(20))).await;
+        Action::Fail(status) => {
+            sleep(Duration::from_millis(world.rng.below(20))).await;
             status
         }
-        Treatment::Take { after_ms, .. } => {
+        Action::Accept { after_ms, .. } => {
             if after_ms > 100 {
                 world.count("the receiver was slow");
             }
@@ -160,9 +161,9 @@ async fn answer(
     if power.is_off() {
         return std::future::pending().await;
     }
-    world.trace.add(format_args!("answer {path} {ids:?} {status}"));
-    world.oracle.lock().answered(&request, treatment.answer());
-    if let Treatment::Take { answers: false, .. } = treatment {
+    world.trace.add(format_args!("response {path} {ids:?} {status}"));
+    world.oracle.lock().record_response(&request, action.outcome());
+    if let Action::Accept { responds: false, .. } = action {
         world.count("the receiver disconnected after accepting an event");
         return Err(io::ErrorKind::ConnectionReset.into());
     }
@@ -178,30 +179,37 @@ async fn answer(
     Ok(response)
 }
 
-/// Returns `true` for events that the receiver accepts only in [`Mood::Fixed`].
+/// Returns `true` for events that the receiver accepts only in [`ReceiverMode::Fixed`].
 pub(crate) fn is_poison(id: &str) -> bool {
     xxh3_64(id.as_bytes()).is_multiple_of(61)
 }
 
-fn treatment(world: &World, mood: Mood, ids: &[&str]) -> Treatment {
-    if ids.iter().any(|id| is_poison(id)) && !matches!(mood, Mood::Hanging | Mood::Refusing | Mood::Fixed) {
+fn choose_action(world: &World, receiver_mode: ReceiverMode, ids: &[&str]) -> Action {
+    if ids.iter().any(|id| is_poison(id))
+        && !matches!(
+            receiver_mode,
+            ReceiverMode::Hanging | ReceiverMode::RefusingConnections | ReceiverMode::Fixed
+        )
+    {
         world.count("the receiver permanently rejected an event");
-        return Treatment::Refuse(StatusCode::UNPROCESSABLE_ENTITY);
+        return Action::Fail(StatusCode::UNPROCESSABLE_ENTITY);
     }
-    let dice = &world.dice;
-    match mood {
-        Mood::Well | Mood::Fixed => Treatment::Take { answers: true, after_ms: dice.below(10) },
-        Mood::Failing => Treatment::Refuse(StatusCode::SERVICE_UNAVAILABLE),
-        Mood::Throttling => Treatment::Refuse(StatusCode::TOO_MANY_REQUESTS),
-        Mood::Hanging | Mood::Refusing => Treatment::Hang,
-        Mood::Shaky => match dice.below(24) {
-            0 => Treatment::Refuse(StatusCode::SERVICE_UNAVAILABLE),
-            1 => Treatment::Refuse(StatusCode::TOO_MANY_REQUESTS),
-            2 => Treatment::Close,
-            3 => Treatment::Hang,
-            4 => Treatment::Take { answers: false, after_ms: dice.below(10) },
-            5 | 6 => Treatment::Take { answers: true, after_ms: dice.between(100, 1_500) },
-            _ => Treatment::Take { answers: true, after_ms: dice.below(30) },
+    let rng = &world.rng;
+    match receiver_mode {
+        ReceiverMode::Healthy | ReceiverMode::Fixed => {
+            Action::Accept { responds: true, after_ms: rng.below(10) }
+        }
+        ReceiverMode::Failing => Action::Fail(StatusCode::SERVICE_UNAVAILABLE),
+        ReceiverMode::Throttling => Action::Fail(StatusCode::TOO_MANY_REQUESTS),
+        ReceiverMode::Hanging | ReceiverMode::RefusingConnections => Action::Hang,
+        ReceiverMode::Flaky => match rng.below(24) {
+            0 => Action::Fail(StatusCode::SERVICE_UNAVAILABLE),
+            1 => Action::Fail(StatusCode::TOO_MANY_REQUESTS),
+            2 => Action::Close,
+            3 => Action::Hang,
+            4 => Action::Accept { responds: false, after_ms: rng.below(10) },
+            5 | 6 => Action::Accept { responds: true, after_ms: rng.between(100, 1_500) },
+            _ => Action::Accept { responds: true, after_ms: rng.below(30) },
         },
     }
 }

@@ -105,7 +105,7 @@ impl Report {
             "{} events acknowledged, {} requests; at most {} redeliveries per partition after a crash",
             self.acknowledged, self.requests, self.repeats_max
         );
-        println!("lives ended: {:?}", self.ends);
+        println!("incarnations ended: {:?}", self.ends);
         if self.cluster_seeds > 0 {
             println!(
                 "{} seeds had sufficient coverage; {} of {} calls had an unknown outcome",

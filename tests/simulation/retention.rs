@@ -1,24 +1,24 @@
 //! The retention setting of a seed, and the limits that follow from it.
 
-use crate::world::Dice;
+use crate::world::SharedRng;
 
 /// The length of the dedup window. Events within it are never trimmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retention {
     /// Longer than the simulation, so every duplicate is detected and nothing is trimmed.
-    Ample,
+    Long,
     /// A few seconds, so logs are trimmed and undelivered events can reach the end of their retention.
     Short,
 }
 
 impl Retention {
-    pub(crate) fn draw(dice: &Dice) -> Self {
-        if dice.chance(40) { Self::Short } else { Self::Ample }
+    pub(crate) fn draw(rng: &SharedRng) -> Self {
+        if rng.chance(40) { Self::Short } else { Self::Long }
     }
 
     pub(crate) fn dedup_window_ms(self) -> u64 {
         match self {
-            Self::Ample => 600_000,
+            Self::Long => 600_000,
             Self::Short => 6_000,
         }
     }
@@ -27,7 +27,7 @@ impl Retention {
     /// within the dedup window.
     pub(crate) fn repeat_age_us_max(self) -> u64 {
         match self {
-            Self::Ample => u64::MAX,
+            Self::Long => u64::MAX,
             Self::Short => 3_000_000,
         }
     }
@@ -42,18 +42,18 @@ impl Retention {
         2 * 86_400_000
     }
 
-    /// Returns the maximum length of a life. It is long enough for a retention check to run.
-    pub(crate) fn life_ms_max(self) -> u64 {
+    /// Returns the maximum length of an incarnation. It is long enough for a retention check to run.
+    pub(crate) fn incarnation_ms_max(self) -> u64 {
         match self {
-            Self::Ample => 6_000,
+            Self::Long => 6_000,
             Self::Short => 9_000,
         }
     }
 
-    /// Returns the probability, in percent, that the receiver is down for a whole life.
-    pub(crate) fn away_chance(self) -> u64 {
+    /// Returns the probability, in percent, that the receiver is down for a whole incarnation.
+    pub(crate) fn outage_chance(self) -> u64 {
         match self {
-            Self::Ample => 20,
+            Self::Long => 20,
             Self::Short => 40,
         }
     }

@@ -72,8 +72,8 @@ impl Runner {
 
     /// Runs one seed in a child process and returns its verdict.
     fn verdict(self, seed: u64, bug: Option<Bug>) -> Value {
-        let program = std::env::current_exe().expect("the current executable should have a path");
-        let mut command = Command::new(program);
+        let binary = std::env::current_exe().expect("the current executable should have a path");
+        let mut command = Command::new(binary);
         command
             .args(self.is_cluster.then_some(CLUSTER))
             .arg("seed")
@@ -113,9 +113,9 @@ fn each(seeds: Range<u64>, visit: impl Fn(u64) -> bool + Sync) {
 
 /// Runs `command` and returns its output. Kills the process if it exceeds the timeout.
 fn output(mut command: Command) -> Output {
-    let program = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let program = program.expect("the child process should start");
-    let (id, ended) = (program.id().to_string(), Arc::new((Mutex::new(false), Condvar::new())));
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let child = child.expect("the child process should start");
+    let (id, ended) = (child.id().to_string(), Arc::new((Mutex::new(false), Condvar::new())));
     let watching = ended.clone();
     let watch = thread::spawn(move || {
         let (ended, changed) = &*watching;
@@ -127,7 +127,7 @@ fn output(mut command: Command) -> Output {
             drop(Command::new("kill").args(["-9", &id]).status());
         }
     });
-    let output = program.wait_with_output().expect("the child's output should be readable");
+    let output = child.wait_with_output().expect("the child's output should be readable");
     *ended.0.lock().expect("no thread panics") = true;
     ended.1.notify_one();
     watch.join().expect("no thread panics");

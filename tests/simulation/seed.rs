@@ -10,55 +10,60 @@ use tracing_subscriber::{Registry, filter::EnvFilter, layer::SubscriberExt};
 use crate::{
     coverage, damage,
     faults::FaultCounts,
-    ledger::LifeStart,
-    life::Life,
+    incarnation::Incarnation,
+    ledger::IncarnationStart,
     oracle::Oracle,
-    plan::LifePlan,
+    plan::IncarnationPlan,
     producer::{PRODUCERS, ProducerState},
-    receiver::Mood,
+    receiver::ReceiverMode,
     retention::Retention,
     trace::{Trace, TraceLayer},
-    world::{Dice, End, Machine, Topology, World},
+    world::{End, Machine, SharedRng, Topology, World},
 };
 
-/// The probability, in percent, that a sync falsely reports success in the second-to-last life.
+/// The probability, in percent, that a sync falsely reports success in the second-to-last incarnation.
 const LIE_CHANCE: u64 = 10;
 /// The probability, in percent, that a bit is flipped before the last startup.
 const DAMAGE_CHANCE: u64 = 20;
-/// The probability, in percent, that the receiver accepts previously rejected events in the last life.
+/// The probability, in percent, that the receiver accepts previously rejected events in the last incarnation.
 const FIXED_CHANCE: u64 = 50;
 /// The probability, in percent, that delivery progress is replicated at a long interval.
 const LONG_ADVANCE_CHANCE: u64 = 30;
 
 /// Runs `seed` and prints the verdict as a line of JSON, preceded by the trace if `prints` is set.
 pub(crate) fn run(seed: u64, prints: bool) -> ExitCode {
-    let dice = Dice::new(seed);
-    let keys = first_key(&dice);
-    let retention = Retention::draw(&dice);
-    let world = world(seed, &dice, retention, Topology::Node, prints);
+    let rng = SharedRng::new(seed);
+    let keys = first_key(&rng);
+    let retention = Retention::draw(&rng);
+    let world = world(seed, &rng, retention, Topology::Node, prints);
     let machine = Arc::new(Machine::default());
-    let lives = dice.between(2, 5);
+    let incarnations = rng.between(2, 5);
     let mut started_us = 0;
     let mut ends = Vec::new();
-    let (mut deceived, mut after_stop) = (false, false);
-    for number in 0..=lives {
-        let plan = if number == lives && deceived {
-            LifePlan::deceived()
-        } else if number == lives {
-            let damaged = ends.last().filter(|_| dice.chance(DAMAGE_CHANCE));
-            let damaged = damaged.and_then(|end| damage::flip(&machine.disk.lock(), &dice, end));
-            let mood = if dice.chance(FIXED_CHANCE) { Mood::Fixed } else { Mood::Well };
-            LifePlan::calm(mood, damaged)
-        } else if number + 1 == lives && dice.chance(LIE_CHANCE) {
-            LifePlan::lying(&dice)
+    let (mut lost_synced_data, mut after_stop) = (false, false);
+    for number in 0..=incarnations {
+        let plan = if number == incarnations && lost_synced_data {
+            IncarnationPlan::lost_synced_data()
+        } else if number == incarnations {
+            let damaged = ends.last().filter(|_| rng.chance(DAMAGE_CHANCE));
+            let damaged = damaged.and_then(|end| damage::flip(&machine.disk.lock(), &rng, end));
+            let receiver_mode =
+                if rng.chance(FIXED_CHANCE) { ReceiverMode::Fixed } else { ReceiverMode::Healthy };
+            IncarnationPlan::fault_free(receiver_mode, damaged)
+        } else if number + 1 == incarnations && rng.chance(LIE_CHANCE) {
+            IncarnationPlan::lying(&rng)
         } else {
-            LifePlan::draw(&dice, world.retention)
+            IncarnationPlan::draw(&rng, world.retention)
         };
-        world.trace.add(format_args!("life {number} begins: {plan:?}"));
-        let start =
-            LifeStart { after_stop, damaged: plan.damaged, deceived: plan.deceived, has_peers: false };
-        world.oracle.lock().ledger.begin_life(start);
-        let life = Life {
+        world.trace.add(format_args!("incarnation {number} begins: {plan:?}"));
+        let start = IncarnationStart {
+            after_stop,
+            damaged: plan.damaged,
+            lost_synced_data: plan.lost_synced_data,
+            has_peers: false,
+        };
+        world.oracle.lock().ledger.begin_incarnation(start);
+        let incarnation = Incarnation {
             number,
             world: world.clone(),
             machine: machine.clone(),
@@ -66,11 +71,11 @@ pub(crate) fn run(seed: u64, prints: bool) -> ExitCode {
             plan,
             started_us,
         };
-        let lived = life.run();
-        started_us += lived.elapsed_us + 1_000_000;
-        deceived |= lived.deceived;
-        after_stop = lived.is_orderly;
-        ends.push(lived.end);
+        let result = incarnation.run();
+        started_us += result.elapsed_us + 1_000_000;
+        lost_synced_data |= result.lost_synced_data;
+        after_stop = result.is_orderly;
+        ends.push(result.end);
         if world.oracle.lock().violation().is_some() {
             break;
         }
@@ -79,14 +84,14 @@ pub(crate) fn run(seed: u64, prints: bool) -> ExitCode {
 }
 
 /// Returns the initial list of API keys, which contains only the first account's key.
-pub(crate) fn first_key(dice: &Dice) -> Arc<Mutex<Vec<NewKey>>> {
-    Arc::new(Mutex::new(vec![NewKey::generate(&KeyDice(dice.clone()), Role::Operator)]))
+pub(crate) fn first_key(rng: &SharedRng) -> Arc<Mutex<Vec<NewKey>>> {
+    Arc::new(Mutex::new(vec![NewKey::generate(&KeyRng(rng.clone()), Role::Operator)]))
 }
 
 /// Creates the initial world. Its trace is printed if `prints` is set.
 pub(crate) fn world(
     seed: u64,
-    dice: &Dice,
+    rng: &SharedRng,
     retention: Retention,
     topology: Topology,
     prints: bool,
@@ -99,9 +104,9 @@ pub(crate) fn world(
         seed,
         topology,
         retention,
-        advance_interval_ms: if dice.chance(LONG_ADVANCE_CHANCE) { 2_000 } else { 50 },
+        advance_interval_ms: if rng.chance(LONG_ADVANCE_CHANCE) { 2_000 } else { 50 },
         trace,
-        dice: dice.clone(),
+        rng: rng.clone(),
         oracle: Mutex::new(Oracle::default()),
         producers: Mutex::new(
             (0..PRODUCERS).map(|_| ProducerState::new(topology.keys_per_producer())).collect(),
@@ -146,9 +151,9 @@ pub(crate) fn report(world: &World, ends: &[End], elapsed_us: u64) -> ExitCode {
     if violation.is_some() { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-struct KeyDice(Dice);
+struct KeyRng(SharedRng);
 
-impl Random for KeyDice {
+impl Random for KeyRng {
     fn fill(&self, bytes: &mut [u8]) {
         for byte in bytes {
             *byte = u8::try_from(self.0.below(256)).expect("below 256");

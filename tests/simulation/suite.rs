@@ -82,8 +82,9 @@ mod long {
 
     /// A planted bug, the seed to try first, and a substring of the violation that the bug must cause.
     ///
-    /// The seed only saves time. Any change to the scheduling of tasks changes what a seed does, so the test searches for
-    /// another seed when this one no longer detects the bug. Run it with `--nocapture` to see the seeds that it found.
+    /// The seed only saves time. Any change to the scheduling of tasks changes what a seed does, so the test searches
+    /// for another seed when this one no longer detects the bug. Run it with `--nocapture` to see the seeds that it
+    /// found.
     type Caught = (Bug, u64, &'static str);
 
     /// Bugs that a simulated single node must detect.
@@ -99,7 +100,7 @@ mod long {
         (Bug::CursorAheadOfOutcome, 0, "of the same key"),
         (Bug::KeyOutOfOrder, 3, "the head of a key queue steps back"),
         (Bug::ResumeSkipsOne, 0, "of the same key"),
-        (Bug::LetterForgotten, 14, "of the same key"),
+        (Bug::DeadLetterForgotten, 14, "of the same key"),
         (Bug::AgeByWallClock, 49, "without a valid reason"),
         (Bug::SyncErrorRetried, 20, "frame belongs to another segment or epoch"),
         (Bug::ZeroesServed, 22, "malformed command"),

@@ -18,9 +18,9 @@ use crate::{
 
 /// The simulation's random number generator, which is separate from the node's.
 #[derive(Clone)]
-pub(crate) struct Dice(Arc<Mutex<StdRng>>);
+pub(crate) struct SharedRng(Arc<Mutex<StdRng>>);
 
-impl Dice {
+impl SharedRng {
     pub(crate) fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(StdRng::seed_from_u64(seed))))
     }
@@ -44,7 +44,7 @@ impl Dice {
     }
 }
 
-/// How a life of a node ends.
+/// How an incarnation of a node ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum End {
     /// The machine lost power. Unsynced data may be lost.
@@ -76,7 +76,7 @@ impl Power {
         self.is_off.load(Ordering::Relaxed)
     }
 
-    /// Ends the life. Only the first call has an effect.
+    /// Ends the incarnation. Only the first call has an effect.
     pub(crate) fn cut(&self, end: End) {
         if !self.is_off.swap(true, Ordering::Relaxed) {
             *self.end.lock() = Some(end);
@@ -120,7 +120,7 @@ impl Topology {
     }
 
     /// Returns the filter for log lines that are included in the trace. Takeover messages are excluded for a single
-    /// node, because its leaders must not lose any delivery state within one life.
+    /// node, because its leaders must not lose any delivery state within one incarnation.
     pub(crate) fn log_filter(self) -> &'static str {
         match self {
             Self::Node => "info,fanfare_raft::storage::apply=trace,openraft=warn",
@@ -138,7 +138,7 @@ pub(crate) struct World {
     /// How often non-urgent delivery progress is replicated.
     pub(crate) advance_interval_ms: u64,
     pub(crate) trace: Trace,
-    pub(crate) dice: Dice,
+    pub(crate) rng: SharedRng,
     pub(crate) oracle: Mutex<Oracle>,
     pub(crate) producers: Mutex<Vec<ProducerState>>,
     pub(crate) faults: Mutex<FaultCounts>,

@@ -26,7 +26,7 @@ use crate::{
 
 /// The timeout of a publish request. It is longer than a failover takes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-const SOON: Duration = Duration::from_secs(5);
+const FAULT_WINDOW: Duration = Duration::from_secs(5);
 /// The delay before a failed publish is retried.
 const RETRY: Duration = Duration::from_millis(5);
 
@@ -66,7 +66,7 @@ impl Flow {
         let now = Instant::now();
         self.pause = self.pause.max(now - self.last);
         self.last = now;
-        if now - self.begin < SOON {
+        if now - self.begin < FAULT_WINDOW {
             self.soon += 1;
         }
     }
@@ -234,17 +234,17 @@ impl Producer {
         positions: Vec<Option<Position>>,
     ) -> Vec<CloudEvent> {
         assert_eq!(events.len(), positions.len(), "one result for each event");
-        let mut refused = Vec::new();
+        let mut rejected = Vec::new();
         for (event, position) in events.into_iter().zip(positions) {
             if let Some(position) = position {
                 self.newest.send_replace(Some((event.id.clone(), position)));
                 self.acknowledged.lock().insert(event.id, position);
                 self.flow.lock().add();
             } else {
-                refused.push(event);
+                rejected.push(event);
             }
         }
-        refused
+        rejected
     }
 }
 

@@ -50,11 +50,11 @@ impl Disk {
         self.mount_point.path()
     }
 
-    /// Returns a command that runs `program` in the disk's namespace. `nsenter` does not fork, so the PID is the same.
+    /// Returns a command that runs `binary` in the disk's namespace. `nsenter` does not fork, so the PID is the same.
     #[must_use]
-    pub fn command(&self, program: &Path) -> Command {
+    pub fn command(&self, binary: &Path) -> Command {
         let mut command = Command::new("nsenter");
-        command.args(["--mount", "--target"]).arg(self.holder.id().to_string()).arg("--").arg(program);
+        command.args(["--mount", "--target"]).arg(self.holder.id().to_string()).arg("--").arg(binary);
         command
     }
 }

@@ -19,7 +19,7 @@ pub struct EventName {
 
 /// The receiver's response to one event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Outcome {
     /// Accepted, with a success response.
     Accepted,
     /// Accepted, but the response may have arrived after the node's timeout.
@@ -38,8 +38,8 @@ pub struct Receipt {
     /// The arrival time, relative to the start of the receivers.
     pub at: Duration,
     /// The node process that sent the event. The number increases with each restart.
-    pub life: u32,
-    pub answer: Answer,
+    pub incarnation: u32,
+    pub outcome: Outcome,
 }
 
 /// Everything that was sent for one subscription.
@@ -114,10 +114,14 @@ impl Ledger {
         let accepted = self.accepted();
         let both = dead_letters.iter().find(|event| accepted.contains_key(event));
         ensure!(both.is_none(), "{} was delivered and is a dead letter", both.context("found")?);
-        let rejected = self.receipts.iter().filter(|receipt| receipt.answer == Answer::Rejected);
+        let rejected = self.receipts.iter().filter(|receipt| receipt.outcome == Outcome::Rejected);
         let rejected: BTreeSet<_> = rejected.map(|receipt| receipt.event).collect();
-        let hasty = dead_letters.difference(&rejected).next();
-        ensure!(hasty.is_none(), "{} was dead-lettered but never rejected", hasty.context("found")?);
+        let never_rejected = dead_letters.difference(&rejected).next();
+        ensure!(
+            never_rejected.is_none(),
+            "{} was dead-lettered but never rejected",
+            never_rejected.context("found")?
+        );
         let kept =
             rejected.iter().find(|event| !dead_letters.contains(event) && !accepted.contains_key(event));
         ensure!(kept.is_none(), "{} was rejected but not dead-lettered", kept.context("found")?);
@@ -132,16 +136,18 @@ impl Ledger {
         let mut confirmed = BTreeMap::<EventName, &Receipt>::new();
         let mut repeats: BTreeMap<u32, BTreeSet<EventName>> = BTreeMap::new();
         for receipt in &self.receipts {
-            let Receipt { event, at, life, answer } = *receipt;
+            let Receipt { event, at, incarnation, outcome } = *receipt;
             match confirmed.remove(&event) {
-                Some(earlier) if earlier.life != life => drop(repeats.entry(life).or_default().insert(event)),
+                Some(earlier) if earlier.incarnation != incarnation => {
+                    drop(repeats.entry(incarnation).or_default().insert(event))
+                }
                 Some(earlier) => ensure!(
-                    earlier.answer == Answer::AcceptedLate,
-                    "{event} was redelivered without a kill, at {at:?} by process {life}"
+                    earlier.outcome == Outcome::AcceptedLate,
+                    "{event} was redelivered without a kill, at {at:?} by process {incarnation}"
                 ),
                 None => {}
             }
-            if matches!(answer, Answer::Accepted | Answer::AcceptedLate) {
+            if matches!(outcome, Outcome::Accepted | Outcome::AcceptedLate) {
                 confirmed.insert(event, receipt);
             }
         }
@@ -158,12 +164,12 @@ impl Ledger {
         published: &BTreeMap<EventName, Duration>,
     ) -> anyhow::Result<()> {
         for silence in silences {
-            let heard = self.receipts.iter().find(|receipt| {
+            let received = self.receipts.iter().find(|receipt| {
                 let is_newer = published.get(&receipt.event).is_some_and(|sent| *sent > silence.acknowledged);
                 let begins = if is_newer { silence.acknowledged } else { silence.complete };
                 (begins..silence.ends).contains(&receipt.at)
             });
-            ensure!(heard.is_none(), "{heard:?} arrived during {silence:?}");
+            ensure!(received.is_none(), "{received:?} arrived during {silence:?}");
         }
         Ok(())
     }
@@ -171,7 +177,7 @@ impl Ledger {
 
 impl Receipt {
     fn is_accepted(&self) -> bool {
-        matches!(self.answer, Answer::Accepted | Answer::AcceptedLate | Answer::AcceptedUnconfirmed)
+        matches!(self.outcome, Outcome::Accepted | Outcome::AcceptedLate | Outcome::AcceptedUnconfirmed)
     }
 }
 

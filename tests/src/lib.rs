@@ -3,7 +3,6 @@
 pub mod acknowledged;
 pub mod client;
 pub mod cluster;
-pub mod dice;
 pub mod disk;
 pub mod ledger;
 #[cfg(target_os = "linux")]
@@ -11,5 +10,6 @@ pub mod machine;
 pub mod node;
 pub mod receiver;
 pub mod receivers;
+pub mod rng;
 pub mod segments;
 pub mod variables;

@@ -52,7 +52,7 @@ struct Addresses {
 ///
 /// # Errors
 /// If neither is available.
-pub fn program() -> anyhow::Result<PathBuf> {
+pub fn binary() -> anyhow::Result<PathBuf> {
     let path = env::var("FANFARE_BINARY")
         .or_else(|_| env::var("CARGO_BIN_EXE_fanfare"))
         .context("set FANFARE_BINARY to the binary under test, such as target/release/fanfare")?;
@@ -65,8 +65,8 @@ impl Node {
     /// `("FANFARE_STORAGE__RETENTION", "10s")`.
     pub async fn start(settings: &[(&str, &str)]) -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
-        found(Command::new(program()?), directory.path(), settings)?;
-        let mut command = Command::new(program()?);
+        bootstrap(Command::new(binary()?), directory.path(), settings)?;
+        let mut command = Command::new(binary()?);
         command.arg("serve").arg("--data-dir").arg(directory.path());
         let mut node = Self::start_with(directory.path().to_owned(), command, settings).await?;
         node._temporary = Some(directory);
@@ -76,9 +76,9 @@ impl Node {
     /// Like [`Self::start`], but sets the soft and hard limits on open files to `open_files`.
     pub async fn start_with_open_files(open_files: u32, settings: &[(&str, &str)]) -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
-        found(Command::new(program()?), directory.path(), settings)?;
+        bootstrap(Command::new(binary()?), directory.path(), settings)?;
         let mut command = Command::new("sh");
-        command.arg("-c").arg(format!("ulimit -n {open_files} && exec \"$0\" \"$@\"")).arg(program()?);
+        command.arg("-c").arg(format!("ulimit -n {open_files} && exec \"$0\" \"$@\"")).arg(binary()?);
         command.arg("serve").arg("--data-dir").arg(directory.path());
         let mut node = Self::start_with(directory.path().to_owned(), command, settings).await?;
         node._temporary = Some(directory);
@@ -88,15 +88,15 @@ impl Node {
     /// Like [`Self::start`], but puts the data directory on `disk`.
     pub async fn start_on(disk: &Disk, settings: &[(&str, &str)]) -> anyhow::Result<Self> {
         let data = disk.path().join("data");
-        found(disk.command(&program()?), &disk.inside().join("data"), settings)?;
-        let mut command = disk.command(&program()?);
+        bootstrap(disk.command(&binary()?), &disk.inside().join("data"), settings)?;
+        let mut command = disk.command(&binary()?);
         command.arg("serve").arg("--data-dir").arg(disk.inside().join("data"));
         Self::start_with(data, command, settings).await
     }
 
     /// Starts an initial cluster member, which bootstraps the cluster with the peers listed in `settings`.
     pub async fn start_initial_member(directory: PathBuf, settings: &[(&str, &str)]) -> anyhow::Result<Self> {
-        let mut command = Command::new(program()?);
+        let mut command = Command::new(binary()?);
         command.arg("serve").arg("--data-dir").arg(&directory);
         Self::start_with(directory, command, settings).await
     }
@@ -108,7 +108,7 @@ impl Node {
         settings: &[(&str, &str)],
     ) -> anyhow::Result<Self> {
         let mut command = Command::new("nsenter");
-        command.arg(format!("--net={}", network.display())).arg("--").arg(program()?);
+        command.arg(format!("--net={}", network.display())).arg("--").arg(binary()?);
         command.arg("serve").arg("--data-dir").arg(&directory);
         Self::start_with(directory, command, settings).await
     }
@@ -133,8 +133,8 @@ impl Node {
     pub async fn restart(&mut self) -> anyhow::Result<()> {
         let mut process = self.command.spawn()?;
         let log = process.stderr.take().context("stderr is piped")?;
-        let (found, mut ready) = oneshot::channel();
-        tokio::task::spawn_blocking(move || follow(log, found));
+        let (ready_sender, mut ready) = oneshot::channel();
+        tokio::task::spawn_blocking(move || follow(log, ready_sender));
         let running = self.running.insert(Running { process, addresses: Addresses::default() });
         running.addresses = match timeout(START_DEADLINE, &mut ready).await {
             Ok(addresses) => addresses??,
@@ -152,23 +152,23 @@ impl Node {
 
     /// Creates an account and returns an admin API key for it. The node must be running.
     pub fn create_account(&self, name: &str) -> anyhow::Result<String> {
-        let account = self.ask(&["account", "create", name], "/id")?;
-        self.ask(&["key", "create", "--role", "admin", "--account", &account], "/secret")
+        let account = self.cli(&["account", "create", name], "/id")?;
+        self.cli(&["key", "create", "--role", "admin", "--account", &account], "/secret")
     }
 
     /// Runs a client command with the first account's key, and returns the string at a JSON pointer in its output.
-    pub fn ask(&self, command: &[&str], pointer: &str) -> anyhow::Result<String> {
+    pub fn cli(&self, command: &[&str], pointer: &str) -> anyhow::Result<String> {
         let (address, key) = (self.address().context("the node is not running")?, self.key()?);
-        let output = Command::new(program()?)
+        let output = Command::new(binary()?)
             .args(command)
             .args(["--output", "json", "--addr", address, "--key", &key])
             .output()?;
         anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let answer: serde_json::Value = serde_json::from_slice(&output.stdout)?;
-        Ok(answer
+        let response: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+        Ok(response
             .pointer(pointer)
             .and_then(serde_json::Value::as_str)
-            .with_context(|| format!("no {pointer} in {answer}"))?
+            .with_context(|| format!("no {pointer} in {response}"))?
             .to_owned())
     }
 
@@ -262,14 +262,14 @@ impl Node {
     }
 
     /// Sends `GET path` to the admin port and returns the response status and body.
-    pub async fn ask_admin(&self, path: &str) -> anyhow::Result<(u16, String)> {
+    pub async fn admin_get(&self, path: &str) -> anyhow::Result<(u16, String)> {
         let address = &self.running.as_ref().context("the node is not running")?.addresses.admin;
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: node\r\n\r\n").as_bytes()).await?;
-        let mut answer = String::new();
+        let mut response = String::new();
         // The admin port closes the connection after each response.
-        timeout(ADMIN_DEADLINE, stream.read_to_string(&mut answer)).await??;
-        let (head, body) = answer.split_once("\r\n\r\n").context("a head")?;
+        timeout(ADMIN_DEADLINE, stream.read_to_string(&mut response)).await??;
+        let (head, body) = response.split_once("\r\n\r\n").context("a head")?;
         let status = head.split(' ').nth(1).context("a status")?.parse()?;
         Ok((status, body.to_owned()))
     }
@@ -288,17 +288,17 @@ impl Node {
 }
 
 /// Runs `fanfare init` on `directory`.
-pub fn found(mut program: Command, directory: &Path, settings: &[(&str, &str)]) -> anyhow::Result<()> {
+pub fn bootstrap(mut command: Command, directory: &Path, settings: &[(&str, &str)]) -> anyhow::Result<()> {
     let output =
-        program.arg("init").arg("--data-dir").arg(directory).envs(settings.iter().copied()).output()?;
+        command.arg("init").arg("--data-dir").arg(directory).envs(settings.iter().copied()).output()?;
     anyhow::ensure!(output.status.success(), "init failed: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
 
-/// Sends the addresses from the `ready` log line to `found`, then keeps reading so that the pipe never fills up.
-fn follow(log: ChildStderr, found: oneshot::Sender<anyhow::Result<Addresses>>) -> anyhow::Result<()> {
+/// Sends the addresses from the `ready` log line to `ready_sender`, then keeps reading so that the pipe never fills up.
+fn follow(log: ChildStderr, ready_sender: oneshot::Sender<anyhow::Result<Addresses>>) -> anyhow::Result<()> {
     let mut lines = BufReader::new(log).lines();
-    if found.send(ready_addresses(&mut lines)).is_err() {
+    if ready_sender.send(ready_addresses(&mut lines)).is_err() {
         return Ok(());
     }
     for line in lines {

@@ -36,8 +36,8 @@ impl Receiver {
     pub async fn start_at(address: Ipv4Addr) -> Self {
         let shared = Arc::new(Shared::default());
         let handler = shared.clone();
-        let answer = move |request: &_| response_with(handler.accept(request), "");
-        let server = fanfare_testkit::Receiver::start_at(address, None, answer);
+        let respond = move |request: &_| response_with(handler.accept(request), "");
+        let server = fanfare_testkit::Receiver::start_at(address, None, respond);
         Self { server: server.await, shared }
     }
 

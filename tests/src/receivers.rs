@@ -26,8 +26,8 @@ use tokio::{
 pub use self::behaviour::Behaviour;
 use self::{behaviour::Reply, http::Connection};
 use crate::{
-    dice::Dice,
-    ledger::{Answer, EventName, Ledger, Receipt},
+    ledger::{EventName, Ledger, Outcome, Receipt},
+    rng::SharedRng,
 };
 
 /// A request that matches no receiver and gets an immediate response.
@@ -49,8 +49,8 @@ pub struct Receivers {
 struct Shared {
     started: Instant,
     /// The number of the current node process. It increases with each restart.
-    life: AtomicU32,
-    dice: Dice,
+    incarnation: AtomicU32,
+    rng: SharedRng,
     routes: Vec<Route>,
 }
 
@@ -70,8 +70,8 @@ impl Receivers {
         let route = |behaviour| Route { behaviour, ledger: Mutex::default(), rate_window: Mutex::default() };
         let shared = Arc::new(Shared {
             started: Instant::now(),
-            life: AtomicU32::new(1),
-            dice: Dice::new(seed),
+            incarnation: AtomicU32::new(1),
+            rng: SharedRng::new(seed),
             routes: behaviours.into_iter().map(route).collect(),
         });
         let mut accepting = JoinSet::new();
@@ -103,9 +103,9 @@ impl Receivers {
     }
 
     /// Records that the node process has exited. Connections accepted so far are attributed to that process.
-    pub async fn begin_life(&self) -> anyhow::Result<()> {
+    pub async fn begin_incarnation(&self) -> anyhow::Result<()> {
         self.catch_up().await?;
-        self.shared.life.fetch_add(1, Ordering::SeqCst);
+        self.shared.incarnation.fetch_add(1, Ordering::SeqCst);
         Ok(())
     }
 
@@ -115,8 +115,8 @@ impl Receivers {
         for _ in 0..2 {
             let mut stream = TcpStream::connect(self.address).await?;
             stream.write_all(PING).await?;
-            let mut answer = Vec::new();
-            stream.read_to_end(&mut answer).await.context("read the ping response")?;
+            let mut response = Vec::new();
+            stream.read_to_end(&mut response).await.context("read the ping response")?;
         }
         Ok(())
     }
@@ -125,15 +125,15 @@ impl Receivers {
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
-        let life = shared.life.load(Ordering::SeqCst);
+        let incarnation = shared.incarnation.load(Ordering::SeqCst);
         let shared = shared.clone();
         // Ignore errors, because the node may be killed at any point.
-        connections.spawn(async move { serve(stream, life, &shared).await.ok() });
+        connections.spawn(async move { serve(stream, incarnation, &shared).await.ok() });
         while connections.try_join_next().is_some() {}
     }
 }
 
-async fn serve(stream: TcpStream, life: u32, shared: &Shared) -> anyhow::Result<()> {
+async fn serve(stream: TcpStream, incarnation: u32, shared: &Shared) -> anyhow::Result<()> {
     stream.set_nodelay(true)?;
     let mut connection = Connection::new(stream);
     while let Some(request) = connection.read().await? {
@@ -144,10 +144,10 @@ async fn serve(stream: TcpStream, life: u32, shared: &Shared) -> anyhow::Result<
                 .await;
         };
         let events = http::events(&request.body)?;
-        let (reply, receipts) = route.take(&events, life, shared);
-        let is_kept = reply.send(&mut connection, &shared.dice).await;
-        route.answered(receipts, shared.started.elapsed());
-        if !is_kept? {
+        let (reply, receipts) = route.receive(&events, incarnation, shared);
+        let keep_alive = reply.send(&mut connection, &shared.rng).await;
+        route.record_response_time(receipts, shared.started.elapsed());
+        if !keep_alive? {
             return Ok(());
         }
     }
@@ -156,26 +156,31 @@ async fn serve(stream: TcpStream, life: u32, shared: &Shared) -> anyhow::Result<
 
 impl Route {
     /// Chooses the reply to a request and records it. Also returns the indexes of the new receipts.
-    fn take(&self, events: &[EventName], life: u32, shared: &Shared) -> (Reply, Range<usize>) {
+    fn receive(&self, events: &[EventName], incarnation: u32, shared: &Shared) -> (Reply, Range<usize>) {
         let at = shared.started.elapsed();
         let reply = match self.behaviour {
             Behaviour::Throttles { per_second } if !self.is_within_rate(at, events.len(), per_second) => {
                 Reply::Throttle
             }
-            behaviour => behaviour.reply(events, at, &shared.dice),
+            behaviour => behaviour.reply(events, at, &shared.rng),
         };
-        let answer = reply.answer();
+        let outcome = reply.outcome();
         let mut ledger = self.ledger.lock();
         ledger.requests += 1;
-        ledger.receipts.extend(events.iter().map(|event| Receipt { event: *event, at, life, answer }));
+        ledger.receipts.extend(events.iter().map(|event| Receipt {
+            event: *event,
+            at,
+            incarnation,
+            outcome,
+        }));
         (reply, ledger.receipts.len() - events.len()..ledger.receipts.len())
     }
 
     /// Marks receipts whose response was late, because the node is allowed to redeliver those events.
-    fn answered(&self, receipts: Range<usize>, now: Duration) {
+    fn record_response_time(&self, receipts: Range<usize>, now: Duration) {
         for receipt in &mut self.ledger.lock().receipts[receipts] {
-            if receipt.answer == Answer::Accepted && receipt.at + LATE_RESPONSE <= now {
-                receipt.answer = Answer::AcceptedLate;
+            if receipt.outcome == Outcome::Accepted && receipt.at + LATE_RESPONSE <= now {
+                receipt.outcome = Outcome::AcceptedLate;
             }
         }
     }
@@ -187,10 +192,10 @@ impl Route {
             *rate_window = (at.as_secs(), 0);
         }
         let taken = rate_window.1.saturating_add(u32::try_from(events).unwrap_or(u32::MAX));
-        let keeps = taken <= per_second;
-        if keeps {
+        let is_allowed = taken <= per_second;
+        if is_allowed {
             rate_window.1 = taken;
         }
-        keeps
+        is_allowed
     }
 }

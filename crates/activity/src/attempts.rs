@@ -58,7 +58,7 @@ pub struct AttemptRecord {
     pub failure: String,
     /// The start of the response body for a failed request, if the operator allows it to be shown.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub answer: String,
+    pub response_body: String,
     /// The number of attempts omitted since the subscription's previous record.
     #[serde(default, skip_serializing_if = "is_default")]
     pub omitted: u64,
@@ -152,7 +152,10 @@ impl AttemptRecord {
                 _ => failure.map_or(0, |why| why.status),
             },
             failure: failure.map(ToString::to_string).unwrap_or_default(),
-            answer: failure.and_then(|why| why.answer.as_deref()).unwrap_or_default().to_owned(),
+            response_body: failure
+                .and_then(|why| why.response_body.as_deref())
+                .unwrap_or_default()
+                .to_owned(),
             omitted,
         })
     }

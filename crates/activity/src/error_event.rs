@@ -18,7 +18,7 @@ pub(crate) const TYPE: &str = "com.twilio.error-logs.error.logged";
 pub(crate) fn of(error: &DueError, id: EventIdHash, view: &View) -> Option<(PartitionId, RecordBatch)> {
     let account = &view
         .account(error.account)
-        .filter(|account| error.makes_event && is_subscribed(account, view))?
+        .filter(|account| error.publishes_event && is_subscribed(account, view))?
         .account;
     let (record, id) = (&error.record, format!("NO{:032x}", id.0));
     let time = jiff::Timestamp::from_millisecond(record.time.0.try_into().ok()?).ok()?;

@@ -92,13 +92,13 @@ pub(crate) struct ErrorKey {
     pub(crate) route: DeliveryRoute,
     pub(crate) code: ErrorCode,
     /// False for failures to deliver an error event. Publishing an event for those would create an endless loop.
-    pub(crate) makes_event: bool,
+    pub(crate) publishes_event: bool,
 }
 
 pub(crate) struct DueError {
     pub(crate) account: AccountId,
     pub(crate) record: ErrorRecord,
-    pub(crate) makes_event: bool,
+    pub(crate) publishes_event: bool,
 }
 
 /// Aggregates repeated errors. A group is reported on its 1st, 10th, 100th error and so on, and every 20 minutes if it
@@ -153,12 +153,12 @@ impl ErrorGroups {
 impl ErrorGroup {
     fn report(&mut self, key: ErrorKey, time: Timestamp) -> DueError {
         (self.reported_count, self.reported_at) = (self.count, time);
-        let ErrorKey { route: DeliveryRoute { account, subscription, sink }, code, makes_event } = key;
+        let ErrorKey { route: DeliveryRoute { account, subscription, sink }, code, publishes_event } = key;
         let (message, count, since) = (self.message.clone(), self.count, self.since);
         DueError {
             account,
             record: ErrorRecord { time, subscription, sink, code, message, count, since },
-            makes_event,
+            publishes_event,
         }
     }
 }
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn errors_are_reported_at_powers_of_ten_and_every_twenty_minutes() {
         let mut groups = ErrorGroups::default();
-        let key = ErrorKey { route: route(1), code: ErrorCode::DEAD_LETTERED, makes_event: true };
+        let key = ErrorKey { route: route(1), code: ErrorCode::DEAD_LETTERED, publishes_event: true };
         for (minute, errors, reported) in
             [(0, 1005, &[1, 10, 100, 1000][..]), (19, 1, &[]), (20, 0, &[1006]), (40, 0, &[]), (41, 2, &[1])]
         {

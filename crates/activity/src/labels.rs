@@ -144,7 +144,7 @@ impl RecordFilter<AttemptRecord> for AttemptFilter {
             })
     }
 
-    fn chooses(&self, attempt: &AttemptRecord) -> bool {
+    fn matches(&self, attempt: &AttemptRecord) -> bool {
         self.event.as_ref().is_none_or(|(id, _)| *id == attempt.event.id)
             && self.accepts(&attempt.subscription.to_string(), &attempt.sink.to_string(), attempt.outcome)
     }

@@ -107,7 +107,7 @@ async fn page<R: ActivityRecord>(
                 let detail = "a record is in a format that this binary cannot decode".to_owned();
                 return Err(ReadError::DataLoss { partition: R::PARTITION, detail, offsets });
             };
-            if !times.contains(&record.time()) || !filter.chooses(&record) {
+            if !times.contains(&record.time()) || !filter.matches(&record) {
                 continue;
             }
             if records.len() == limit || size_bytes >= PAGE_BYTES {

@@ -31,11 +31,11 @@ pub trait RecordFilter<R> {
     }
 
     /// Returns whether a decoded record matches.
-    fn chooses(&self, record: &R) -> bool;
+    fn matches(&self, record: &R) -> bool;
 }
 
 impl<R, F: Fn(&R) -> bool> RecordFilter<R> for F {
-    fn chooses(&self, record: &R) -> bool {
+    fn matches(&self, record: &R) -> bool {
         self(record)
     }
 }

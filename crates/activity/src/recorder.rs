@@ -60,8 +60,8 @@ impl Recorder {
         time: Timestamp,
     ) {
         let Some(buffers) = &self.0 else { return };
-        let makes_event = event.is_none_or(|event| Event::type_of(event) != Ok(error_event::TYPE));
-        buffers.errors.lock().add(ErrorKey { route, code, makes_event }, message, time);
+        let publishes_event = event.is_none_or(|event| Event::type_of(event) != Ok(error_event::TYPE));
+        buffers.errors.lock().add(ErrorKey { route, code, publishes_event }, message, time);
     }
 
     pub(crate) fn take(&self, now: Timestamp, passed: Duration) -> (KeyedRecords, Vec<DueError>) {

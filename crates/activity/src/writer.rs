@@ -152,9 +152,9 @@ pub async fn audit_request(directory: &Directory, request: &AuditRecord) -> Resu
     if directory.local(AuditRecord::PARTITION).is_err() {
         return Ok(());
     }
-    let asked = serde_json::json!([request.actor, request.after]).to_string();
+    let dedup_id = serde_json::json!([request.actor, request.after]).to_string();
     let mut batch = RecordBatchBuilder::new(request.account, 0);
-    batch.push(&record::encode(request), EventIdHash::of(&request.name, &asked), KeyHash(0));
+    batch.push(&record::encode(request), EventIdHash::of(&request.name, &dedup_id), KeyHash(0));
     match append(directory, AuditRecord::PARTITION, batch.finish()).await {
         Err(error) if !error.is_retryable() || matches!(error, AppendError::DiskFull { .. }) => {
             tracing::warn!(%error, name = request.name, key = %request.actor.key, "failed to write an audit record, executing the request without one");

@@ -16,7 +16,7 @@ use crate::{
     latency::Latencies,
     ledger::{Balance, DeliveryLedger},
     load::{Load, LoadResult, rounded},
-    payload, say, with_progress,
+    payload, print_status, with_progress,
 };
 
 const EVENTS_MAX: u64 = 20_000_000;
@@ -51,9 +51,9 @@ pub struct BenchCatchUpArguments {
     /// Number of distinct partition keys
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(100..=100_000))]
     keys: u32,
-    /// Count undelivered events as missing after this many seconds without a delivery
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=600))]
-    patience_seconds: u32,
+    /// Count undelivered events as missing after this long without a delivery, from 1s to 10m
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::parse_idle_timeout)]
+    idle_timeout: Duration,
 }
 
 /// The measurements of a run.
@@ -70,11 +70,7 @@ pub(crate) async fn run(arguments: BenchCatchUpArguments, options: &Options) -> 
     let measured =
         Fixture::around(options, async |fixture| measure(&arguments, fixture, options).await).await?;
     let missing = measured.live.1.missing + measured.backlog.1.missing;
-    Ok(Outcome::of_deliveries(
-        report(&arguments, &measured),
-        missing,
-        "--limit-seconds or --patience-seconds",
-    ))
+    Ok(Outcome::from_deliveries(report(&arguments, &measured), missing, "--limit-seconds or --idle-timeout"))
 }
 
 async fn measure(
@@ -89,7 +85,7 @@ async fn measure(
     let live = DeliveryRun::start(arguments.pool(&live_types), &live_load, 0).await?;
     let backlog_types = [format!("{run}.backlog")];
     let backlog = DeliveryRun::start(arguments.pool(&backlog_types), &arguments.backlog_load(), 0).await?;
-    backlog.refuse(true);
+    backlog.set_rejecting(true);
     for (types, delivery_run, batch) in
         [(&live_types[..], &live, false), (&backlog_types, &backlog, arguments.sink_batch)]
     {
@@ -98,14 +94,14 @@ async fn measure(
             fixture.subscription(event_type, &delivery_run.url(), batch).await?;
         }
     }
-    say(&format!("publishing a backlog of {} events", arguments.backlog));
+    print_status(&format!("publishing a backlog of {} events", arguments.backlog));
     let filled = backlog.drive(&clients, arguments.backlog_load()).await?;
 
-    say(&format!("measuring the live subscriptions for {} s", arguments.baseline_seconds));
+    print_status(&format!("measuring the live subscriptions for {} s", arguments.baseline_seconds));
     let measuring = async {
         sleep(WARMUP + Duration::from_secs(arguments.baseline_seconds.into())).await;
         let baseline = live.ledger.take_latencies();
-        let caught_up_in = let_go(&backlog, arguments, filled.tally.committed, &live.ledger).await;
+        let caught_up_in = release_backlog(&backlog, arguments, filled.tally.committed, &live.ledger).await;
         let during = live.ledger.take_latencies();
         live.signals.stop.cancel();
         (baseline, caught_up_in, during)
@@ -114,8 +110,7 @@ async fn measure(
         tokio::join!(live.drive(&clients, live_load), measuring);
     let published = published?;
 
-    let patience = Duration::from_secs(arguments.patience_seconds.into());
-    live.ledger.wait_for(published.tally.committed, patience).await;
+    live.ledger.wait_for(published.tally.committed, arguments.idle_timeout).await;
     let live = (published, live.finish().await);
     let backlog = (filled, backlog.finish().await);
     Ok(CatchUpMeasures { baseline, during, caught_up_in, live, backlog })
@@ -153,23 +148,28 @@ impl BenchCatchUpArguments {
 
 /// Releases the backlog and waits for it to be delivered. Returns the time since its first delivery. Latencies that
 /// `others` recorded before that delivery are discarded.
-async fn let_go(
+async fn release_backlog(
     backlog: &DeliveryRun,
     arguments: &BenchCatchUpArguments,
     events: u64,
     others: &DeliveryLedger,
 ) -> Duration {
-    say("releasing the backlog");
-    backlog.refuse(false);
+    print_status("releasing the backlog");
+    backlog.set_rejecting(false);
     backlog.ledger.wait_for(1, PROBE_MAX).await;
     drop(others.take_latencies());
     let began = Instant::now();
-    let patience = Duration::from_secs(arguments.patience_seconds.into());
     let limit = Duration::from_secs(arguments.limit_seconds.into());
-    let catching_up =
-        with_progress(events, || backlog.ledger.arrivals(), backlog.ledger.wait_for(events, patience));
+    let catching_up = with_progress(
+        events,
+        || backlog.ledger.arrivals(),
+        backlog.ledger.wait_for(events, arguments.idle_timeout),
+    );
     if timeout(limit, catching_up).await.is_err() {
-        say(&format!("only {} of {events} events were delivered in time", backlog.ledger.arrivals()));
+        print_status(&format!(
+            "only {} of {events} events were delivered in time",
+            backlog.ledger.arrivals()
+        ));
     }
     began.elapsed()
 }

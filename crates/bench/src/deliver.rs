@@ -53,9 +53,9 @@ pub struct BenchDeliverArguments {
     /// Percentage of keys for which the receiver always returns 503; only the other keys are measured
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=99))]
     failing_percent: u32,
-    /// Count undelivered events as missing after this many seconds without a delivery
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=600))]
-    patience_seconds: u32,
+    /// Count undelivered events as missing after this long without a delivery, from 1s to 10m
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::parse_idle_timeout)]
+    idle_timeout: Duration,
 }
 
 impl BenchDeliverArguments {
@@ -92,7 +92,7 @@ struct DeliverMeasures {
 pub(crate) async fn run(arguments: BenchDeliverArguments, options: &Options) -> Result<Outcome, Error> {
     let measured =
         Fixture::around(options, async |fixture| measure(&arguments, fixture, options).await).await?;
-    Ok(Outcome::of_deliveries(report(&arguments, &measured), measured.balance.missing, "--patience-seconds"))
+    Ok(Outcome::from_deliveries(report(&arguments, &measured), measured.balance.missing, "--idle-timeout"))
 }
 
 async fn measure(
@@ -118,9 +118,8 @@ async fn measure(
     }
     let arrivals = || delivery_run.ledger.arrivals();
     let published = with_progress(events, arrivals, delivery_run.drive(&clients, load)).await?;
-    let patience = Duration::from_secs(arguments.patience_seconds.into());
-    let expected = published.tally.committed.saturating_sub(delivery_run.ledger.refusals());
-    with_progress(expected, arrivals, delivery_run.ledger.wait_for(expected, patience)).await;
+    let expected = published.tally.committed.saturating_sub(delivery_run.ledger.rejections());
+    with_progress(expected, arrivals, delivery_run.ledger.wait_for(expected, arguments.idle_timeout)).await;
     let (ledger, failed_requests) = (delivery_run.ledger.clone(), delivery_run.failed_requests());
     let balance = delivery_run.finish().await;
     Ok(DeliverMeasures { published, ledger, balance, failed_requests })

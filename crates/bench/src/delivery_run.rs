@@ -31,15 +31,15 @@ impl DeliveryRun {
         let ledger = Arc::new(DeliveryLedger::new(events, Instant::now()));
         (0..events)
             .filter(|number| pool.key(*number) < failing_keys)
-            .for_each(|number| ledger.refused(number));
+            .for_each(|number| ledger.record_rejection(number));
         let account = ReceiverState::open(&pool, &ledger, &signals, failing_keys);
         let receiver = Receiver::start(account.clone()).await?;
         Ok(Self { pool, ledger, signals, account, receiver })
     }
 
     /// Sets whether the receiver rejects every request.
-    pub(crate) fn refuse(&self, refuses: bool) {
-        self.account.refuses.store(refuses, Ordering::Release);
+    pub(crate) fn set_rejecting(&self, is_rejecting: bool) {
+        self.account.is_rejecting.store(is_rejecting, Ordering::Release);
     }
 
     /// Returns the number of requests that were rejected because they contained a failing key.

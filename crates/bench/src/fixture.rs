@@ -4,7 +4,7 @@ use fanfare_client::{Client, Options};
 use fanfare_proto::v1::{self, sink::Kind};
 use tonic::{Code, Status};
 
-use crate::{Error, payload, say};
+use crate::{Error, payload, print_status};
 
 /// The resources that a run created, in creation order.
 #[derive(Debug)]
@@ -137,7 +137,7 @@ impl Fixture {
         for created in self.created.into_iter().rev() {
             let removed = remove(&self.client, &created).await;
             if let Err(status) = removed {
-                say(&format!("could not delete {created:?}: {:?}", status.message()));
+                print_status(&format!("could not delete {created:?}: {:?}", status.message()));
             }
         }
     }

@@ -23,7 +23,7 @@ pub(crate) struct DeliveryLedger {
     /// The time at which each event was sent, in nanoseconds since `epoch`.
     sent: Vec<AtomicU64>,
     seen: Vec<AtomicBool>,
-    refused: Vec<AtomicBool>,
+    rejected: Vec<AtomicBool>,
     arrived: AtomicU64,
     duplicates: AtomicU64,
     first_arrival: AtomicU64,
@@ -52,7 +52,7 @@ impl DeliveryLedger {
             epoch,
             sent: (0..events).map(|_| AtomicU64::new(NOT_SENT)).collect(),
             seen: flags(),
-            refused: flags(),
+            rejected: flags(),
             arrived: AtomicU64::new(0),
             duplicates: AtomicU64::new(0),
             first_arrival: AtomicU64::new(u64::MAX),
@@ -70,15 +70,15 @@ impl DeliveryLedger {
 
     /// Marks an event as not required to arrive, for example because its publish was rejected or has an unknown
     /// outcome.
-    pub(crate) fn refused(&self, event: u64) {
-        if let Some(refused) = at_number(&self.refused, event) {
-            refused.store(true, Ordering::Release);
+    pub(crate) fn record_rejection(&self, event: u64) {
+        if let Some(rejected) = at_number(&self.rejected, event) {
+            rejected.store(true, Ordering::Release);
         }
     }
 
     /// Returns the number of events that are not required to arrive.
-    pub(crate) fn refusals(&self) -> u64 {
-        self.refused.iter().filter(|refused| refused.load(Ordering::Acquire)).count() as u64
+    pub(crate) fn rejections(&self) -> u64 {
+        self.rejected.iter().filter(|rejected| rejected.load(Ordering::Acquire)).count() as u64
     }
 
     /// Records an arrival. Its latency is recorded only if the event was sent at or after `measure_from`.
@@ -100,10 +100,10 @@ impl DeliveryLedger {
         self.progress.notify_one();
     }
 
-    /// Waits until `events` distinct events have arrived, or until no new event has arrived for `patience`.
-    pub(crate) async fn wait_for(&self, events: u64, patience: Duration) {
+    /// Waits until `events` distinct events have arrived, or until no new event has arrived for `idle_timeout`.
+    pub(crate) async fn wait_for(&self, events: u64, idle_timeout: Duration) {
         while self.arrived.load(Ordering::Acquire) < events {
-            if tokio::time::timeout(patience, self.progress.notified()).await.is_err() {
+            if tokio::time::timeout(idle_timeout, self.progress.notified()).await.is_err() {
                 return;
             }
         }
@@ -124,9 +124,9 @@ impl DeliveryLedger {
     }
 
     pub(crate) fn balance(&self) -> Balance {
-        let events = self.sent.iter().zip(&self.seen).zip(&self.refused);
-        let missing = events.filter(|((sent, seen), refused)| {
-            let acknowledged = sent.load(Ordering::Acquire) != NOT_SENT && !refused.load(Ordering::Acquire);
+        let events = self.sent.iter().zip(&self.seen).zip(&self.rejected);
+        let missing = events.filter(|((sent, seen), rejected)| {
+            let acknowledged = sent.load(Ordering::Acquire) != NOT_SENT && !rejected.load(Ordering::Acquire);
             acknowledged && !seen.load(Ordering::Acquire)
         });
         let (first, last) =
@@ -165,7 +165,7 @@ mod tests {
         for event in 0..4 {
             ledger.sent(event, at(event));
         }
-        ledger.refused(3);
+        ledger.record_rejection(3);
         ledger.arrived(0, at(10), epoch);
         ledger.arrived(1, at(15), epoch);
         ledger.arrived(1, at(16), epoch);
@@ -182,9 +182,9 @@ mod tests {
         ledger.arrived(0, epoch, epoch);
         ledger.wait_for(1, Duration::from_secs(600)).await;
         let started = Instant::now();
-        let patience = Duration::from_millis(20);
-        ledger.wait_for(2, patience).await;
-        assert!(started.elapsed() >= patience);
+        let idle_timeout = Duration::from_millis(20);
+        ledger.wait_for(2, idle_timeout).await;
+        assert!(started.elapsed() >= idle_timeout);
         assert_eq!(ledger.balance().arrived, 1);
     }
 }

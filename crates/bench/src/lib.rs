@@ -58,8 +58,16 @@ pub async fn run(command: BenchCommand, options: &Options) -> Result<Outcome, Er
     }
 }
 
+/// Parses the value of `--idle-timeout`.
+fn parse_idle_timeout(text: &str) -> Result<Duration, &'static str> {
+    let timeout = text.parse::<jiff::SignedDuration>().and_then(Duration::try_from).ok();
+    timeout
+        .filter(|timeout| (Duration::from_secs(1)..=Duration::from_mins(10)).contains(timeout))
+        .ok_or("expected a duration from 1s to 10m, such as 30s")
+}
+
 /// Writes a status line to stderr, ignoring write errors.
-fn say(line: &str) {
+fn print_status(line: &str) {
     drop(writeln!(io::stderr(), "{line}"));
 }
 

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use fanfare_proto::v1::{self, publish_result::Outcome, publish_stream_response::Message as Answer};
+use fanfare_proto::v1::{self, publish_result::Outcome, publish_stream_response::Message as ResponseMessage};
 use http::uri::PathAndQuery;
 use tokio::{sync::mpsc, sync::watch, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -33,7 +33,7 @@ use fanfare_client::Client;
 pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 4096;
 const METHOD: &str = "/fanfare.v1.PublisherService/PublishStream";
 /// The maximum delay before the next request after a rejection.
-const REFUSED_DELAY_MAX: Duration = Duration::from_millis(100);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// State shared by all producers of a run.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ enum NextRequest {
     /// The request is not due yet.
     NotDue,
     /// The stream cannot accept another request yet.
-    NoRoom,
+    WindowFull,
     /// There are no more requests, or the run has ended.
     Nothing,
 }
@@ -186,26 +186,26 @@ impl Producer {
             }
             if idle && self.stream.is_closing {
                 if let Err(status) = self.reopen(&plan).await {
-                    self.give_up(&plan, &status);
+                    self.abandon_in_flight(&plan, &status);
                     break;
                 }
                 continue;
             }
             let limit = self.client.timeout();
-            let answered = match &mut schedule {
+            let received = match &mut schedule {
                 Schedule::Open { due, .. } if next == NextRequest::NotDue => tokio::select! {
                     biased;
-                    answer = answer(&mut self.stream.responses, limit), if !idle => Some(answer),
+                    response = next_response(&mut self.stream.responses, limit), if !idle => Some(response),
                     // The error can be ignored, because the pacer exits only after all requests are due.
                     _ = due.changed() => None,
                 },
-                _ => Some(answer(&mut self.stream.responses, limit).await),
+                _ => Some(next_response(&mut self.stream.responses, limit).await),
             };
-            match answered {
+            match received {
                 None => {}
                 Some(Ok(response)) => self.accept(&plan, response).await,
                 Some(Err(status)) => {
-                    self.give_up(&plan, &status);
+                    self.abandon_in_flight(&plan, &status);
                     if !is_node_gone(&status) || self.reopen(&plan).await.is_err() {
                         break;
                     }
@@ -226,7 +226,7 @@ impl Producer {
                     return Ok(());
                 }
                 Err(status) if !is_node_gone(&status) || Instant::now() >= plan.end => return Err(status),
-                Err(_) => tokio::time::sleep(REFUSED_DELAY_MAX).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY_MAX).await,
             }
         }
     }
@@ -240,8 +240,8 @@ impl Producer {
             }
             match schedule {
                 Schedule::Closed => {
-                    if !self.has_room(plan, plan.in_flight) {
-                        return NextRequest::NoRoom;
+                    if !self.has_capacity(plan, plan.in_flight) {
+                        return NextRequest::WindowFull;
                     }
                     let request = plan.next_request.fetch_add(1, Ordering::Relaxed);
                     if request >= plan.requests {
@@ -256,8 +256,8 @@ impl Producer {
                     if *next >= *due.borrow_and_update() {
                         return NextRequest::NotDue;
                     }
-                    if !self.has_room(plan, REQUESTS_IN_FLIGHT_MAX) {
-                        return NextRequest::NoRoom;
+                    if !self.has_capacity(plan, REQUESTS_IN_FLIGHT_MAX) {
+                        return NextRequest::WindowFull;
                     }
                     self.send(plan, *next, timetable.due_at(*next));
                     *next += *step;
@@ -266,7 +266,7 @@ impl Producer {
         }
     }
 
-    fn has_room(&self, plan: &ProducerPlan, requests: usize) -> bool {
+    fn has_capacity(&self, plan: &ProducerPlan, requests: usize) -> bool {
         let window = self.stream.window_events.unwrap_or(0);
         let events = (self.in_flight.len() as u64 + 1) * u64::from(plan.batch);
         !self.stream.is_closing
@@ -294,13 +294,13 @@ impl Producer {
 
     async fn accept(&mut self, plan: &ProducerPlan, response: v1::PublishStreamResponse) {
         let now = Instant::now();
-        let answer = match response.message {
-            Some(Answer::Results(answer)) => answer,
-            Some(Answer::Window(window)) => {
+        let batch = match response.message {
+            Some(ResponseMessage::Results(batch)) => batch,
+            Some(ResponseMessage::Window(window)) => {
                 self.stream.window_events = Some(window.events.into());
                 return;
             }
-            Some(Answer::Closing(_)) => {
+            Some(ResponseMessage::Closing(_)) => {
                 self.stream.is_closing = true;
                 return;
             }
@@ -310,13 +310,13 @@ impl Producer {
         let first = request * u64::from(plan.batch);
         let mut committed = u64::from(plan.batch);
         let mut delay = None;
-        for (event, result) in (first..).zip(&answer.results) {
+        for (event, result) in (first..).zip(&batch.results) {
             self.tally.duplicates += u64::from(result.duplicate);
             let Some(Outcome::Error(error)) = &result.outcome else { continue };
             committed -= 1;
             self.tally.fail(&reason(error), 1);
             if let Some(ledger) = &plan.ledger {
-                ledger.refused(event);
+                ledger.record_rejection(event);
             }
             if let Some(retry) = error.get_details_retry_info() {
                 self.resume = true;
@@ -331,17 +331,17 @@ impl Producer {
             self.tally.measured += committed;
         }
         if let Some(delay) = delay {
-            tokio::time::sleep(delay.min(REFUSED_DELAY_MAX)).await;
+            tokio::time::sleep(delay.min(RETRY_DELAY_MAX)).await;
         }
     }
 
-    fn give_up(&mut self, plan: &ProducerPlan, status: &Status) {
+    fn abandon_in_flight(&mut self, plan: &ProducerPlan, status: &Status) {
         let lost = self.in_flight.len() as u64 * u64::from(plan.batch);
         self.tally.fail(&format!("{:?}: {}", status.code(), status.message()), lost.max(1));
         for sent in self.in_flight.drain(..) {
             let first = sent.request * u64::from(plan.batch);
             if let Some(ledger) = &plan.ledger {
-                (first..first + u64::from(plan.batch)).for_each(|event| ledger.refused(event));
+                (first..first + u64::from(plan.batch)).for_each(|event| ledger.record_rejection(event));
             }
         }
     }
@@ -360,7 +360,7 @@ fn is_node_gone(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded)
 }
 
-async fn answer(
+async fn next_response(
     responses: &mut Streaming<v1::PublishStreamResponse>,
     limit: Duration,
 ) -> Result<v1::PublishStreamResponse, Status> {

@@ -15,9 +15,9 @@ use crate::{
     event_pool::EventPool,
     fixture::{self, Fixture},
     load::{self, Load, LoadResult, Signals},
-    payload,
+    payload, print_status,
     producer::REQUESTS_IN_FLIGHT_MAX,
-    say, with_progress,
+    with_progress,
 };
 
 const EVENT_TYPE: &str = "dev.fanfare.bench";
@@ -118,7 +118,10 @@ async fn measure(
         }
         fixture.event_type(event_type, if arguments.schema { SCHEMA_ID } else { "" }).await?;
     }
-    say(&format!("warming up for {}s, then measuring for {}s", arguments.warmup_seconds, arguments.seconds));
+    print_status(&format!(
+        "warming up for {}s, then measuring for {}s",
+        arguments.warmup_seconds, arguments.seconds
+    ));
     let pool = EventPool::generate(&[event_type], arguments.keys, arguments.size_bytes, &mut rand::rng());
     let (load, signals, started) = (arguments.load(), Signals::new(), Instant::now());
     let driving = load::drive(clients, load, Arc::new(pool), None, &signals);
@@ -143,7 +146,7 @@ async fn accounts(
         ));
     }
     if keys.len() > arguments.producers as usize {
-        say(&format!(
+        print_status(&format!(
             "using only the first {} of {} keys, because each producer uses one key",
             arguments.producers,
             keys.len()

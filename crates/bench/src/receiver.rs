@@ -37,7 +37,7 @@ pub(crate) struct ReceiverState {
     pub(crate) pool: Arc<EventPool>,
     pub(crate) ledger: Arc<DeliveryLedger>,
     /// While this is set, every request is rejected.
-    pub(crate) refuses: AtomicBool,
+    pub(crate) is_rejecting: AtomicBool,
     /// Requests are always rejected if they contain an event whose key index is below this number.
     pub(crate) failing_keys: usize,
     /// The number of requests that were rejected because of their keys.
@@ -138,15 +138,15 @@ impl ReceiverState {
         failing_keys: usize,
     ) -> Arc<Self> {
         let (pool, ledger, measure_from) = (pool.clone(), ledger.clone(), signals.started.subscribe());
-        let (refuses, failed_requests) = (AtomicBool::new(false), AtomicU64::new(0));
-        Arc::new(Self { pool, ledger, refuses, failing_keys, failed_requests, measure_from })
+        let (is_rejecting, failed_requests) = (AtomicBool::new(false), AtomicU64::new(0));
+        Arc::new(Self { pool, ledger, is_rejecting, failing_keys, failed_requests, measure_from })
     }
 }
 
 impl BodyHandler for ReceiverState {
     fn take(&self, body: &[u8]) -> StatusCode {
         let now = Instant::now();
-        if self.refuses.load(Ordering::Acquire) {
+        if self.is_rejecting.load(Ordering::Acquire) {
             return StatusCode::SERVICE_UNAVAILABLE;
         }
         let envelopes = match body.first() {
@@ -180,15 +180,15 @@ mod tests {
         let pool = Arc::new(EventPool::generate(&["t"], 1, 640, &mut StdRng::seed_from_u64(1)));
         let ledger = Arc::new(DeliveryLedger::new(3, epoch));
         let (_started, measure_from) = watch::channel(Some(epoch));
-        let (refuses, failing_keys, failed_requests) = (AtomicBool::new(true), 0, AtomicU64::new(0));
+        let (is_rejecting, failing_keys, failed_requests) = (AtomicBool::new(true), 0, AtomicU64::new(0));
         let mut account =
-            ReceiverState { pool, ledger, refuses, failing_keys, failed_requests, measure_from };
+            ReceiverState { pool, ledger, is_rejecting, failing_keys, failed_requests, measure_from };
         let (pool, ledger) = (account.pool.clone(), account.ledger.clone());
         let event =
             |number| format!(r#"{{"specversion":"1.0","id":"{}","data":{{"id":1}}}}"#, pool.id(number));
         (0..3).for_each(|number| ledger.sent(number, epoch));
         assert_eq!(account.take(event(0).as_bytes()), StatusCode::SERVICE_UNAVAILABLE);
-        account.refuses.store(false, Ordering::Release);
+        account.is_rejecting.store(false, Ordering::Release);
         assert_eq!(account.take(event(0).as_bytes()), StatusCode::NO_CONTENT);
         let batch = format!(r#"[{},{{"id":"stranger"}},{}]"#, event(1), event(0));
         assert_eq!(account.take(batch.as_bytes()), StatusCode::NO_CONTENT);

@@ -16,7 +16,7 @@ pub struct Outcome {
 
 impl Outcome {
     /// Returns an outcome that fails if any events are `missing`. `flags` are the options that extend the wait for them.
-    pub(crate) fn of_deliveries(report: Report, missing: u64, flags: &str) -> Self {
+    pub(crate) fn from_deliveries(report: Report, missing: u64, flags: &str) -> Self {
         let hint = format!("increase {flags}; if events are still missing, check the node's log");
         let message = format!("{missing} acknowledged events were not delivered");
         Self { report, failure: (missing > 0).then(|| Error::failed(message, hint)) }

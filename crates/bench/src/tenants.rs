@@ -31,9 +31,9 @@ use crate::{
 const CALLS_MAX: usize = 16;
 const BATCH_EVENTS: u32 = 100;
 /// How long to wait without progress before the run fails.
-const PATIENCE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The polling interval for a subscription's count of matched events.
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Args, Clone, Copy, Debug)]
 pub struct BenchTenantsArguments {
@@ -71,8 +71,9 @@ impl BodyHandler for FanOutLedger {
             return StatusCode::BAD_REQUEST;
         };
         let known = events.iter().filter_map(|event| self.arrivals.get(event.id.parse::<usize>().ok()?));
-        let owed = known.filter(|arrivals| arrivals.fetch_add(1, Ordering::Relaxed) < self.matching).count();
-        self.missing.send_modify(|missing| *missing -= owed as u64);
+        let newly_delivered =
+            known.filter(|arrivals| arrivals.fetch_add(1, Ordering::Relaxed) < self.matching).count();
+        self.missing.send_modify(|missing| *missing -= newly_delivered as u64);
         StatusCode::NO_CONTENT
     }
 }
@@ -103,8 +104,8 @@ impl BenchTenantsArguments {
 }
 
 pub(crate) async fn run(arguments: BenchTenantsArguments, options: &Options) -> Result<Outcome, Error> {
-    let figures = Fixture::around(options, async |fixture| measure(arguments, fixture).await).await?;
-    Ok(Outcome { report: figures, failure: None })
+    let report = Fixture::around(options, async |fixture| measure(arguments, fixture).await).await?;
+    Ok(Outcome { report, failure: None })
 }
 
 async fn measure(arguments: BenchTenantsArguments, fixture: &mut Fixture) -> Result<Report, Error> {
@@ -140,19 +141,19 @@ async fn measure(arguments: BenchTenantsArguments, fixture: &mut Fixture) -> Res
     if keep {
         fixture.leave();
     }
-    let figures = Report::new()
+    let report = Report::new()
         .with("bench", "tenants")
         .with("accounts", &accounts)
         .with("subscriptions", &(u64::from(accounts) * u64::from(types * matching)))
         .with("changesPerSecond", &rounded(changes))
         .with("publishedPerSecond", &rounded(published));
-    let figures = match sink_down {
-        true => figures.with("matchedPerSecond", &rounded(f64::from(count) / seconds)),
-        false => figures
+    let report = match sink_down {
+        true => report.with("matchedPerSecond", &rounded(f64::from(count) / seconds)),
+        false => report
             .with("deliveredPerSecond", &rounded(deliveries as f64 / seconds))
             .with("delivered", &deliveries),
     };
-    Ok(figures.with("seconds", &rounded(seconds)))
+    Ok(report.with("seconds", &rounded(seconds)))
 }
 
 /// Creates an account's sink, event types and subscriptions. Returns the ID of one subscription for each type.
@@ -165,7 +166,7 @@ async fn subscribe(
     let sink = fixture.sink(url, true).await?;
     let mut subscriptions = vec![String::new(); arguments.types as usize];
     for (number, id) in subscriptions.iter_mut().enumerate() {
-        fixture.event_type(&format!("bench.t{number}.made"), "").await?;
+        fixture.event_type(&format!("bench.t{number}.created"), "").await?;
         for _ in 0..arguments.matching {
             *id = fixture.subscribe(&format!("bench.t{number}.*"), sink.clone()).await?;
         }
@@ -174,7 +175,7 @@ async fn subscribe(
 }
 
 async fn publish(tenant: &Client, batch: BenchBatch) -> Result<(), Error> {
-    let event_type = format!("bench.t{}.made", batch.event_type);
+    let event_type = format!("bench.t{}.created", batch.event_type);
     let data = payload::order(payload::SIZE_BYTES_MIN as usize, &mut rand::rng());
     let event = EventBuilder::new(event_type).source(SOURCE).json(data).expect("the payload is JSON");
     let numbers = batch.numbers.map(|number| number.to_string());
@@ -200,15 +201,15 @@ async fn all_match(
         let (mut matched, mut grown) = (0, Instant::now());
         loop {
             let request = tenant.request(GetSubscriptionStatsRequest { id: id.clone() });
-            let answer = tenant.subscriptions().get_subscription_stats(request).await;
-            let stats = answer.map_err(|status| Error::request("get subscription stats", &status))?;
+            let response = tenant.subscriptions().get_subscription_stats(request).await;
+            let stats = response.map_err(|status| Error::request("get subscription stats", &status))?;
             match stats.into_inner().stats.unwrap_or_default().matched {
                 now if now >= due => break,
                 now if now > matched => (matched, grown) = (now, Instant::now()),
-                _ if grown.elapsed() < PATIENCE => {}
+                _ if grown.elapsed() < IDLE_TIMEOUT => {}
                 _ => return Err(stalled(format!("{id} matched {matched} of {due} events"))),
             }
-            time::sleep(LOOK_INTERVAL).await;
+            time::sleep(POLL_INTERVAL).await;
         }
     }
     Ok(())
@@ -220,7 +221,7 @@ async fn all_arrive(mut missing: watch::Receiver<u64>) -> Result<(), Error> {
         if before == 0 {
             return Ok(());
         }
-        if !matches!(time::timeout(PATIENCE, missing.wait_for(|now| *now < before)).await, Ok(Ok(_))) {
+        if !matches!(time::timeout(IDLE_TIMEOUT, missing.wait_for(|now| *now < before)).await, Ok(Ok(_))) {
             return Err(stalled(format!("{before} deliveries did not arrive")));
         }
     }

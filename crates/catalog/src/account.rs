@@ -31,6 +31,6 @@ impl Shard {
     #[must_use]
     pub fn route(&self, key: KeyHash) -> u16 {
         let count = self.partitions.len() as u64;
-        self.partitions[usize::try_from(key.0 % count).expect("a remainder of a length is an index")]
+        self.partitions[usize::try_from(key.0 % count).expect("the remainder is less than the length")]
     }
 }

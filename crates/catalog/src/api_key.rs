@@ -80,7 +80,7 @@ impl ApiKey {
     }
 
     /// Returns whether the key stays valid until it is revoked or rotated.
-    pub(crate) fn is_lasting(&self) -> bool {
+    pub(crate) fn is_permanent(&self) -> bool {
         self.revoked.is_none() && self.expires.is_none()
     }
 }

@@ -42,7 +42,7 @@ pub struct CatalogOptions {
     /// The initial members of the catalog's Raft group, identical on every node. An initial member's replica ID and
     /// broker ID equal its node number. A node that is not listed joins the existing group. Empty in a single-node
     /// deployment.
-    pub founders: Vec<Member>,
+    pub initial_members: Vec<Member>,
     /// The maximum size of one schema document.
     pub schema_bytes_max: u64,
     /// The number of partitions in the `events` stream.
@@ -56,7 +56,7 @@ pub struct CatalogOptions {
 impl Default for CatalogOptions {
     fn default() -> Self {
         Self {
-            founders: Vec::new(),
+            initial_members: Vec::new(),
             schema_bytes_max: 256 << 10,
             partitions: 12,
             snapshot_entries: 10_000,
@@ -336,7 +336,7 @@ impl Catalog {
     /// Proposes a change, and waits until it is applied and visible in `view`.
     async fn change(&self, change: Change) -> Result<Changed, ChangeError> {
         let command = Command::new(self.now(), change).under(self.conditions.clone()).by(self.actor);
-        self.shared.changes.make(&command).await
+        self.shared.changes.submit(&command).await
     }
 }
 
@@ -349,16 +349,17 @@ async fn open_group(
     let node = host.store().identity().node;
     let replica = ReplicaId(node);
     let alone = || vec![Member { replica, node, address: String::new() }];
-    let founders = if options.founders.is_empty() { alone() } else { options.founders.clone() };
-    let is_alone = founders.len() == 1;
+    let initial_members =
+        if options.initial_members.is_empty() { alone() } else { options.initial_members.clone() };
+    let is_alone = initial_members.len() == 1;
     let options = GroupOptions {
         checkpoint_interval_ms: CHECKPOINT_INTERVAL_MS,
         snapshot_entries: options.snapshot_entries,
     };
     let group = Group::open(host, GROUP, replica, log, machine, options).await.map_err(OpenError::Group)?;
     let failed = || OpenError::Failed { reason: failure_of(&group) };
-    if founders.iter().any(|founder| founder.replica == replica) {
-        group.initialize(founders).await.map_err(|_| failed())?;
+    if initial_members.iter().any(|member| member.replica == replica) {
+        group.initialize(initial_members).await.map_err(|_| failed())?;
     }
     let mut role = group.role();
     loop {

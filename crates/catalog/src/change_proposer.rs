@@ -52,7 +52,7 @@ impl ChangeProposer {
     /// # Errors
     /// [`ChangeError::Unavailable`] if no leader responds in time.
     pub(crate) async fn ensure_linearizable(&self) -> Result<(), ChangeError> {
-        let asked_at = time::Instant::now();
+        let requested_at = time::Instant::now();
         let current = async {
             while self.group.ensure_linearizable().await.is_err() {
                 if *self.group.role().borrow() == Role::Failed {
@@ -61,14 +61,14 @@ impl ChangeProposer {
                 time::sleep(RETRY).await;
             }
             let mut current_at = self.current_at.lock();
-            *current_at = asked_at.max(*current_at);
+            *current_at = requested_at.max(*current_at);
             Ok(())
         };
         time::timeout(ELECTION_WAIT, current).await.unwrap_or(Err(ChangeError::Unavailable))
     }
 
     /// Proposes a change, and waits until it is applied locally and visible in the view.
-    pub(crate) async fn make(&self, command: &Command) -> Result<Changed, ChangeError> {
+    pub(crate) async fn submit(&self, command: &Command) -> Result<Changed, ChangeError> {
         let until = time::Instant::now() + ELECTION_WAIT;
         loop {
             self.ensure_linearizable().await?;
@@ -107,7 +107,7 @@ impl ChangeProposer {
         let sent = self.group.forward(leader, request).await.map_err(|_| ChangeError::Unavailable)?;
         let index = match sent.received().await {
             Ok(response) => decode_response(&response).unwrap_or(Err(ChangeError::Unknown))?,
-            Err(PeerError::Refused { .. }) => return Err(ChangeError::Unavailable),
+            Err(PeerError::Rejected { .. }) => return Err(ChangeError::Unavailable),
             Err(_) => return Err(ChangeError::Unknown),
         };
         let mut applied = self.applied.clone();
@@ -127,14 +127,14 @@ impl ChangeProposer {
         while let Some(Some(request)) = stop.run_until_cancelled(requests.recv()).await {
             let (group, keys) = (self.group.clone(), self.keys.clone());
             tasks.spawn(async move {
-                let made = carry_out(&group, &keys, request.body()).await;
-                request.answer(encode_response(&made)).await;
+                let result = execute_forwarded(&group, &keys, request.body()).await;
+                request.respond(encode_response(&result)).await;
             });
         }
     }
 }
 
-async fn carry_out(
+async fn execute_forwarded(
     group: &Group<Machine>,
     keys: &EncryptionKeys,
     encoded: Bytes,
@@ -166,9 +166,9 @@ async fn propose_in(
     })
 }
 
-fn encode_response(made: &Result<u64, ChangeError>) -> Vec<u8> {
+fn encode_response(result: &Result<u64, ChangeError>) -> Vec<u8> {
     let mut out = Writer::new();
-    match made {
+    match result {
         Ok(index) => out.u8(VERSION).u8(0).u64(*index),
         Err(ChangeError::Unavailable) => out.u8(VERSION).u8(1),
         Err(_) => out.u8(VERSION).u8(2),

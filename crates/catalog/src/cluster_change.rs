@@ -24,7 +24,7 @@ pub enum ClusterChange {
 
 impl ClusterChange {
     /// Returns the cluster with the change applied.
-    pub(crate) fn made_in(self, cluster: &ClusterView) -> Result<ClusterView, ChangeError> {
+    pub(crate) fn apply_to(self, cluster: &ClusterView) -> Result<ClusterView, ChangeError> {
         let mut changed = cluster.clone();
         match self {
             Self::Upgrade { format_version } => {

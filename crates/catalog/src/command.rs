@@ -279,7 +279,7 @@ pub(crate) struct NewBroker {
     pub(crate) incarnation: [u8; 16],
     pub(crate) address: String,
     /// The node number of an initial member. `None` for a node that joins later.
-    pub(crate) founder: Option<BrokerId>,
+    pub(crate) initial_member: Option<BrokerId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -135,7 +135,7 @@ impl EncryptionKey {
         let nonce: [u8; NONCE_LEN] = *mac.first_chunk().expect("a MAC is longer than a nonce");
         let nonce_sent = Nonce::assume_unique_for_key(nonce);
         let sealed = self.cipher.seal_in_place_append_tag(nonce_sent, Aad::empty(), &mut text);
-        sealed.expect("a text is shorter than 256 GiB");
+        sealed.expect("the plaintext is shorter than 256 GiB");
         [&[VERSION], &self.id[..], &nonce, &text].concat()
     }
 
@@ -168,7 +168,7 @@ mod tests {
             let stored = writer.encrypt(text.to_vec());
             assert!(!stored.windows(6).any(|part| part == b"whsec_"), "{stored:?}");
             assert_eq!(new.decrypt(&stored).as_deref(), Ok(&text[..]));
-            assert_eq!(stored, writer.encrypt(text.to_vec()), "the same text gives the same bytes");
+            assert_eq!(stored, writer.encrypt(text.to_vec()), "encryption is deterministic");
         }
         let (by_old, by_new) = (old.encrypt(text.to_vec()), new.encrypt(text.to_vec()));
         assert!(matches!(old.decrypt(&by_new), Err(DecryptionError::UnknownKey { .. })));
@@ -205,9 +205,9 @@ mod tests {
         let parse = |text: &str| EncryptionKeys::parse(text).unwrap_err();
         assert_eq!(parse("# none yet\n"), EncryptionKeysError::Empty);
         let short = BASE64_STANDARD.encode([7; 31]);
-        let refusal = parse(&format!("{}\n{short}", key(1)));
-        assert_eq!(refusal, EncryptionKeysError::Malformed { line: 2 });
-        assert!(!refusal.to_string().contains(&short));
+        let rejection = parse(&format!("{}\n{short}", key(1)));
+        assert_eq!(rejection, EncryptionKeysError::Malformed { line: 2 });
+        assert!(!rejection.to_string().contains(&short));
         assert!(!format!("{:?}", keys(&[&key(1)])).contains(&key(1)));
     }
 }

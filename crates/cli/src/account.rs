@@ -14,7 +14,7 @@ use crate::{
     output::OutputRecord,
     page::Limit,
     session::Session,
-    terminal::say,
+    terminal::print_status,
 };
 
 /// Account commands. Operators can manage any account, and admins can manage their own subaccounts.
@@ -71,13 +71,13 @@ async fn create(name: String, parent_id: String, session: &Session) -> Result<()
     let account = Some(v1::Account { name, parent_id, ..v1::Account::default() });
     let request = v1::CreateAccountRequest { account, request_id: Client::request_id() };
     let created = session
-        .call_again(&attempted, async |client| {
+        .call_with_retry(&attempted, async |client| {
             client.accounts().create_account(client.request(request.clone())).await
         })
         .await?;
     let account = created.account.ok_or_else(|| Failure::incomplete(&attempted))?;
     session.output.record(&account)?;
-    say(&format!("next: fanfare key create --role admin --account {}", account.id));
+    print_status(&format!("next: fanfare key create --role admin --account {}", account.id));
     Ok(())
 }
 

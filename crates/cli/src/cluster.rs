@@ -17,7 +17,7 @@ use crate::{
     failure::{Exit, Failure},
     output::Names,
     session::Session,
-    terminal::{count, say},
+    terminal::{count, print_status},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -130,7 +130,7 @@ async fn status(session: &Session) -> Result<(), Failure> {
     }
     let lines: Vec<_> = cluster.nodes.iter().map(|node| NodeLine::of(node, &cluster)).collect();
     session.output.table(&lines, &Names::new())?;
-    say(&summary(&cluster));
+    print_status(&summary(&cluster));
     Ok(())
 }
 
@@ -189,7 +189,7 @@ async fn wait_until_drained(id: u64, session: &Session) -> Result<(), Failure> {
     let mut message = String::new();
     while let Some(progress) = still_leads(id, &get(session).await?) {
         if progress != message {
-            say(&progress);
+            print_status(&progress);
             message = progress;
         }
         sleep(POLL_INTERVAL).await;
@@ -252,7 +252,7 @@ async fn wait_for(id: u64, session: &Session) -> Result<(), Failure> {
         };
         let line = NodeLine::of(node, &cluster);
         if node.votes_in_catalog && line.whole == line.replicas {
-            say(&format!(
+            print_status(&format!(
                 "node {id} caught up on all {} replicas in {}s",
                 line.whole,
                 begun.elapsed().as_secs()
@@ -264,7 +264,7 @@ async fn wait_for(id: u64, session: &Session) -> Result<(), Failure> {
             _ => format!("node {id} has caught up on {} of {} replicas", line.whole, line.replicas),
         };
         if progress != message {
-            say(&progress);
+            print_status(&progress);
             message = progress;
         }
         sleep(POLL_INTERVAL).await;

@@ -10,7 +10,7 @@ use crate::{
     failure::Failure,
     output::{Names, Output, OutputRecord},
     session::GlobalOptions,
-    terminal::{is_stdin_piped, say},
+    terminal::{is_stdin_piped, print_status},
 };
 
 #[derive(Debug, Subcommand)]
@@ -127,7 +127,7 @@ fn select(path: &Path, name: &str) -> Result<(), Failure> {
         Ok(addr)
     });
     let addr = selected.map_err(|error| Failure::from_context(&error))?;
-    say(&format!("switched to context {name} ({addr})"));
+    print_status(&format!("switched to context {name} ({addr})"));
     Ok(())
 }
 
@@ -169,8 +169,8 @@ fn add(path: &Path, arguments: AddContextArguments, global: &GlobalOptions) -> R
         Ok(contexts.current.clone().unwrap_or_default())
     });
     match selected.map_err(|error| Failure::from_context(&error))? {
-        selected if selected == name => say(&format!("saved context {name} and switched to it")),
-        selected => say(&format!(
+        selected if selected == name => print_status(&format!("saved context {name} and switched to it")),
+        selected => print_status(&format!(
             "saved context {name}; the current context is still {selected}, so run `fanfare context use {name}` to switch"
         )),
     }
@@ -186,7 +186,7 @@ fn remove(path: &Path, name: &str) -> Result<(), Failure> {
         Ok(selected)
     });
     let selected = selected.map_err(|error| Failure::from_context(&error))?;
-    say(&format!("removed {name}{}", if selected { "; no context is selected now" } else { "" }));
+    print_status(&format!("removed {name}{}", if selected { "; no context is selected now" } else { "" }));
     Ok(())
 }
 

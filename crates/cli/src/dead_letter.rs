@@ -10,7 +10,7 @@ use crate::{age::ago, failure::Failure, names, output::OutputRecord, page::Limit
 #[derive(Debug, Subcommand)]
 pub enum DeadLetterCommand {
     /// List dead letters, oldest first
-    List(LetterListArguments),
+    List(DeadLetterListArguments),
     /// Show a dead letter and its event
     Get {
         /// Dead letter ID
@@ -39,7 +39,7 @@ pub struct ListArguments {
 }
 
 #[derive(Args, Debug)]
-pub struct LetterListArguments {
+pub struct DeadLetterListArguments {
     #[command(flatten)]
     list: ListArguments,
     /// List the newest dead letters first
@@ -78,8 +78,8 @@ pub(crate) async fn run(command: DeadLetterCommand, session: &Session) -> Result
     }
 }
 
-async fn list(arguments: &LetterListArguments, session: &Session) -> Result<(), Failure> {
-    let LetterListArguments { list, newest, filter } = arguments;
+async fn list(arguments: &DeadLetterListArguments, session: &Session) -> Result<(), Failure> {
+    let DeadLetterListArguments { list, newest, filter } = arguments;
     let order = if *newest { v1::DeadLetterOrder::NewestFirst } else { v1::DeadLetterOrder::OldestFirst };
     // The table does not show event data, so fetch it only for JSON output.
     let view = if session.output.is_json() { v1::DeadLetterView::Full } else { v1::DeadLetterView::Basic };

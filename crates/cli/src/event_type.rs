@@ -133,7 +133,7 @@ async fn create(arguments: CreateEventTypeArguments, session: &Session) -> Resul
     let request =
         v1::CreateEventTypeRequest { event_type: Some(event_type), request_id: Client::request_id() };
     let created = session
-        .call_again(&attempted, async |client| {
+        .call_with_retry(&attempted, async |client| {
             client.event_types().create_event_type(client.request(request.clone())).await
         })
         .await?;

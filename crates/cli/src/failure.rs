@@ -12,7 +12,7 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 use crate::{
     context::ContextError,
-    terminal::{Format, say, say_labelled},
+    terminal::{Format, print_labelled, print_status},
 };
 
 /// Exit codes. 0 is success; clap itself exits with 2.
@@ -100,7 +100,7 @@ impl Failure {
                 (Exit::Usage, "use the same scheme, https:// or http://, for all addresses")
             }
             ConnectError::Key => (Exit::Usage, "check the key: it must be printable ASCII without spaces"),
-            ConnectError::Authorities => {
+            ConnectError::InvalidCaFile => {
                 (Exit::Usage, "pass a PEM file of CA certificates with --ca or FANFARE_CA")
             }
             ConnectError::Unreachable { .. } => (
@@ -108,7 +108,7 @@ impl Failure {
                 "start a node with `fanfare dev`, or set the address with --addr or FANFARE_ADDR",
             ),
             ConnectError::Encrypted { .. } => (Exit::Usage, "use https:// instead of http:// in the address"),
-            ConnectError::Unanswered { .. } => (
+            ConnectError::UnexpectedResponse { .. } => (
                 Exit::Unavailable,
                 "check that this is the node's gRPC port, and use https:// if it has TLS enabled",
             ),
@@ -171,8 +171,8 @@ impl Failure {
     /// Prints the failure of one input line to stderr.
     pub(crate) fn report_one(&self, format: Format, line: u64) {
         match format {
-            Format::Json => say(&self.as_json(Some(line))),
-            Format::Table => say(&format!("line {line}: {}", self.summary())),
+            Format::Json => print_status(&self.as_json(Some(line))),
+            Format::Table => print_status(&format!("line {line}: {}", self.summary())),
         }
     }
 
@@ -189,7 +189,7 @@ impl Failure {
             return ExitCode::SUCCESS;
         }
         match format {
-            Format::Json => say(&self.as_json(None)),
+            Format::Json => print_status(&self.as_json(None)),
             Format::Table => self.print(),
         }
         ExitCode::from(self.exit as u8)
@@ -197,12 +197,12 @@ impl Failure {
 
     fn print(&self) {
         let reason = self.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
-        say_labelled("error: ", AnsiColor::Red.on_default().bold(), &format!("{}{reason}", self.message));
+        print_labelled("error: ", AnsiColor::Red.on_default().bold(), &format!("{}{reason}", self.message));
         for detail in &self.details {
-            say(&format!("  {detail}"));
+            print_status(&format!("  {detail}"));
         }
         if !self.next.is_empty() {
-            say_labelled("next: ", AnsiColor::Cyan.on_default().bold(), &self.next);
+            print_labelled("next: ", AnsiColor::Cyan.on_default().bold(), &self.next);
         }
     }
 

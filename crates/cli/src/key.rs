@@ -13,7 +13,7 @@ use crate::{
     output::OutputRecord,
     page::Limit,
     session::Session,
-    terminal::say,
+    terminal::print_status,
 };
 
 #[derive(Debug, Subcommand)]
@@ -147,7 +147,7 @@ async fn create(arguments: CreateKeyArguments, session: &Session) -> Result<(), 
     };
     let request = v1::CreateApiKeyRequest { api_key: Some(key), request_id: Client::request_id() };
     let created = session
-        .call_again(attempted, async |client| {
+        .call_with_retry(attempted, async |client| {
             client.api_keys().create_api_key(client.request(request.clone())).await
         })
         .await?;
@@ -159,11 +159,11 @@ async fn create(arguments: CreateKeyArguments, session: &Session) -> Result<(), 
 /// Explains what to do with a new key. A retried request returns no secret, because the node stores only a hash.
 fn explain_secret(key: &v1::ApiKey, secret: &str) {
     if secret.is_empty() {
-        say("the key was created, but the response with its secret was lost");
-        say(&format!("next: fanfare key rotate {} --expire-after 0", key.id));
+        print_status("the key was created, but the response with its secret was lost");
+        print_status(&format!("next: fanfare key rotate {} --expire-after 0", key.id));
     } else {
-        say("save the secret now: it cannot be shown again");
-        say(
+        print_status("save the secret now: it cannot be shown again");
+        print_status(
             "next: send it as `Authorization: Bearer SECRET`, or pipe it to `fanfare context add NAME --addr URL`",
         );
     }
@@ -199,7 +199,7 @@ async fn rotate(id: String, expire_after: prost_types::Duration, session: &Sessi
         request_id: Client::request_id(),
     };
     let rotated = session
-        .call_again(&attempted, async |client| {
+        .call_with_retry(&attempted, async |client| {
             client.api_keys().rotate_api_key(client.request(request.clone())).await
         })
         .await?;

@@ -41,4 +41,4 @@ pub use account::AccountCommand;
 pub use command::{Command, run};
 pub use session::GlobalOptions;
 pub use terminal::Format;
-pub use usage::answer as answer_usage;
+pub use usage::report_usage;

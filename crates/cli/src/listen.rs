@@ -35,7 +35,7 @@ use crate::{
     session::Session,
     signature::{Secret, message_id},
     start::StartArgument,
-    terminal::say,
+    terminal::print_status,
 };
 
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -72,7 +72,7 @@ pub(crate) async fn run(arguments: ListenArguments, session: &Session) -> Result
     };
     let failed = |status| Failure::from_status("listen for events", &status);
     let mut stream = client.read_events(request).await.map_err(failed)?;
-    greet(&arguments.types, forwarder.as_ref());
+    print_banner(&arguments.types, forwarder.as_ref());
     let interrupted = tokio::signal::ctrl_c();
     tokio::pin!(interrupted);
     loop {
@@ -98,13 +98,13 @@ pub(crate) async fn run(arguments: ListenArguments, session: &Session) -> Result
     }
 }
 
-fn greet(types: &[String], forwarder: Option<&Forwarder>) {
+fn print_banner(types: &[String], forwarder: Option<&Forwarder>) {
     let of = if types.is_empty() { "any type".to_owned() } else { types.join(", ") };
     if let Some(forwarder) = forwarder {
-        say(&format!("forwarding to {}", forwarder.target));
-        say(&format!("signing secret: {} (reused on later runs)", forwarder.secret.expose()));
+        print_status(&format!("forwarding to {}", forwarder.target));
+        print_status(&format!("signing secret: {} (reused on later runs)", forwarder.secret.expose()));
     }
-    say(&format!("waiting for events of {of}; press Ctrl-C to stop"));
+    print_status(&format!("waiting for events of {of}; press Ctrl-C to stop"));
 }
 
 async fn show(
@@ -129,20 +129,20 @@ async fn show(
     let body = serde_json::to_vec(&CloudEventJson(&event))
         .expect("serialization cannot fail because all map keys are strings");
     let started = Instant::now();
-    let answer = forwarder.forward(&message_id(&event.source, &event.id), body).await;
+    let result = forwarder.forward(&message_id(&event.source, &event.id), body).await;
     let elapsed_ms = (started.elapsed().as_secs_f64() * 10_000.0).round() / 10.0;
     if output.is_json() {
         return output.object(&serde_json::json!({
             "time": Timestamp::now().to_string(),
             "type": event.r#type,
             "id": event.id,
-            "status": answer.as_ref().ok(),
-            "error": answer.as_ref().err(),
+            "status": result.as_ref().ok(),
+            "error": result.as_ref().err(),
             "ms": elapsed_ms,
         }));
     }
-    let answer = answer.map_or_else(|error| error, |status| status.to_string());
-    output.line(&format!("{}  {}  {}  {answer}  {elapsed_ms:.1} ms", clock(), event.r#type, event.id))
+    let result = result.map_or_else(|error| error, |status| status.to_string());
+    output.line(&format!("{}  {}  {}  {result}  {elapsed_ms:.1} ms", clock(), event.r#type, event.id))
 }
 
 /// Posts events to one URL.
@@ -175,7 +175,7 @@ impl Forwarder {
             .body(Full::new(Bytes::from(body)))
             .map_err(|_| "not sent: the event ID is not a valid header value".to_owned())?;
         let exchange = async {
-            let response = self.http.request(request).await.map_err(|error| refused(&error))?;
+            let response = self.http.request(request).await.map_err(|error| describe_error(&error))?;
             let status = response.status().as_u16();
             // Read the body so that the connection can be reused. If the body exceeds the limit, the connection is
             // closed.
@@ -186,7 +186,7 @@ impl Forwarder {
     }
 }
 
-fn refused(error: &hyper_util::client::legacy::Error) -> String {
+fn describe_error(error: &hyper_util::client::legacy::Error) -> String {
     let innermost = std::iter::successors(error.source(), |&error| error.source()).last();
     match innermost {
         Some(cause) if error.is_connect() => format!("cannot connect: {cause}; is the server running?"),
@@ -218,7 +218,7 @@ fn clock() -> String {
 /// Returns the signing secret saved in `directory`, generating it on first use.
 fn stable_secret(directory: Option<&Path>) -> Result<Secret, Failure> {
     let Some(directory) = directory else {
-        say("HOME is not set, so the signing secret cannot be saved for later runs");
+        print_status("HOME is not set, so the signing secret cannot be saved for later runs");
         return Ok(Secret::random());
     };
     let path = directory.join(SECRET_FILE);

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Returns each sink's name, or its destination if it has no name.
-pub(crate) async fn of_sinks(client: &Client) -> Names {
+pub(crate) async fn for_sinks(client: &Client) -> Names {
     let listed = LOOKUP.collect(async |page_size, page_token| {
         let request = client.request(v1::ListSinksRequest { page_size, page_token });
         let page = client.sinks().list_sinks(request).await?.into_inner();

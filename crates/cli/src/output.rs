@@ -20,7 +20,7 @@ use serde_json::value::RawValue;
 use crate::{
     age::time_with_age,
     failure::Failure,
-    terminal::{Format, has_color, printable, say},
+    terminal::{Format, has_color, print_status, printable},
 };
 
 /// A record that can be shown as a table row.
@@ -100,7 +100,7 @@ impl Output {
         if self.is_json() {
             return self.record(response);
         }
-        say(summary);
+        print_status(summary);
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 use clap::Args;
 use tonic::Status;
 
-use crate::terminal::say;
+use crate::terminal::print_status;
 
 const PAGE_SIZE_MAX: u32 = 1000;
 /// The limit for lists that are fetched only to look up names.
@@ -37,7 +37,7 @@ impl Limit {
             }
             if all.len() >= limit {
                 if !self.is_lookup {
-                    say(&format!("showing the first {limit} results; use --limit to see more"));
+                    print_status(&format!("showing the first {limit} results; use --limit to see more"));
                 }
                 return Ok(all);
             }

@@ -22,7 +22,7 @@ use crate::{
     failure::{Exit, Failure},
     output::{Output, json_text},
     session::Session,
-    terminal::{is_stdin_piped, progress_bar, say},
+    terminal::{is_stdin_piped, print_status, progress_bar},
 };
 
 /// The size limit for a file or a value on stdin, which matches the request size limit.
@@ -62,7 +62,7 @@ pub struct PublishArguments {
 }
 
 impl PublishArguments {
-    pub(crate) fn of_one(event_type: String, data: String) -> Self {
+    pub(crate) fn single(event_type: String, data: String) -> Self {
         Self { event_type, data: Some(data), source: DEFAULT_SOURCE.to_owned(), ..Self::default() }
     }
 }
@@ -122,7 +122,7 @@ async fn publish_many(
         stream.wait_for_turn().await?;
         let event = build(arguments, data).map_err(|error| not_json(&error, arguments))?;
         stream.send(event, number).await?;
-        if stream.given_up.is_some() {
+        if stream.fatal_failure.is_some() {
             break;
         }
     }
@@ -148,7 +148,7 @@ async fn publish_lines(arguments: &PublishArguments, session: &Session) -> Resul
                 "pass the event data as an argument",
             ));
         }
-        if !more || stream.given_up.is_some() {
+        if !more || stream.fatal_failure.is_some() {
             return stream.finish().await;
         }
         let (line, number) = lines.take();
@@ -161,7 +161,7 @@ async fn publish_lines(arguments: &PublishArguments, session: &Session) -> Resul
                 stream.wait_for_turn().await?;
                 stream.send(event, number).await?;
             }
-            Err(error) => stream.refuse(number, &not_json(&error, arguments)),
+            Err(error) => stream.record_failure(number, &not_json(&error, arguments)),
         }
     }
 }
@@ -178,8 +178,8 @@ impl<R: AsyncRead + Unpin> InputLines<R> {
     /// Returns true if a value was read. `take` then returns it with the number of its last line.
     async fn read(&mut self) -> Result<bool, Failure> {
         loop {
-            let room = INPUT_BYTES_MAX.saturating_sub(self.value.len() as u64);
-            let read = (&mut self.input).take(room).read_until(b'\n', &mut self.value).await;
+            let remaining = INPUT_BYTES_MAX.saturating_sub(self.value.len() as u64);
+            let read = (&mut self.input).take(remaining).read_until(b'\n', &mut self.value).await;
             let read =
                 read.map_err(|error| Failure::new(Exit::Failed, format!("cannot read stdin: {error}"), ""))?;
             self.number += u64::from(read > 0);
@@ -211,7 +211,7 @@ struct PublishSession<'a> {
     committed: u64,
     failed: u64,
     /// The failure that stopped publishing.
-    given_up: Option<Failure>,
+    fatal_failure: Option<Failure>,
     started: Instant,
     turns: u64,
     /// With `--count` and table output, a progress bar replaces the line for each event.
@@ -229,7 +229,7 @@ impl<'a> PublishSession<'a> {
             .map_err(|status| Failure::from_status("open publish stream", &status))?
             .retry_for(session.timeout);
         let mut waits = JoinSet::new();
-        waits.spawn(tell_waits(inner.waits()));
+        waits.spawn(report_waits(inner.waits()));
         Ok(Self {
             inner,
             arguments,
@@ -237,7 +237,7 @@ impl<'a> PublishSession<'a> {
             names: std::collections::HashMap::new(),
             committed: 0,
             failed: 0,
-            given_up: None,
+            fatal_failure: None,
             started: Instant::now(),
             turns: 0,
             progress: arguments.count.filter(|_| !session.output.is_json()).map(progress_bar),
@@ -269,7 +269,7 @@ impl<'a> PublishSession<'a> {
         Ok(())
     }
 
-    fn refuse(&mut self, number: u64, failure: &Failure) {
+    fn record_failure(&mut self, number: u64, failure: &Failure) {
         self.failed += 1;
         failure.report_one(self.output.format(), number);
     }
@@ -289,15 +289,15 @@ impl<'a> PublishSession<'a> {
             Err(error) => {
                 let failure = Failure::from_status(&format!("publish {}", self.arguments.event_type), &error);
                 // A retryable error means that the retries timed out. With --count, all events would fail alike.
-                let is_given_up = error.get_details_retry_info().is_some();
+                let is_retry_exhausted = error.get_details_retry_info().is_some();
                 let is_repeat = self.arguments.count.is_some();
                 if is_repeat {
                     self.failed += 1;
                 } else {
-                    self.refuse(number, &failure);
+                    self.record_failure(number, &failure);
                 }
-                if is_given_up || is_repeat {
-                    self.given_up.get_or_insert(failure);
+                if is_retry_exhausted || is_repeat {
+                    self.fatal_failure.get_or_insert(failure);
                 }
                 Ok(())
             }
@@ -312,9 +312,12 @@ impl<'a> PublishSession<'a> {
         let seconds = self.started.elapsed().as_secs_f64();
         drop(self.progress);
         let (committed, rate) = (self.committed, self.committed as f64 / seconds);
-        say(&format!("{committed} published, {} failed in {seconds:.1}s ({rate:.0} events/s)", self.failed));
+        print_status(&format!(
+            "{committed} published, {} failed in {seconds:.1}s ({rate:.0} events/s)",
+            self.failed
+        ));
         let failed = format!("{} of {} events were not published", self.failed, self.failed + self.committed);
-        match self.given_up {
+        match self.fatal_failure {
             Some(cause) => Err(cause.after(&format!("{failed}, and publishing was stopped"))),
             None if self.failed > 0 => Err(Failure::new(Exit::Failed, failed, "")),
             None => Ok(()),
@@ -328,13 +331,13 @@ impl<'a> PublishSession<'a> {
 }
 
 /// Reports why the node is not accepting events, and how long the CLI will keep retrying.
-async fn tell_waits(mut waits: watch::Receiver<Option<Wait>>) {
+async fn report_waits(mut waits: watch::Receiver<Option<Wait>>) {
     while waits.changed().await.is_ok() {
         let Some(wait) = waits.borrow_and_update().clone() else { continue };
         if timeout(SHORT_WAIT, waits.wait_for(Option::is_none)).await.is_err() {
             let left = wait.until.saturating_duration_since(Instant::now());
             let until = Timestamp::now().saturating_add(left).expect("a duration has no calendar units");
-            say(&format!(
+            print_status(&format!(
                 "retrying until {} (--request-timeout) because the node is not accepting events: {}",
                 until.strftime("%H:%M:%SZ"),
                 wait.why
@@ -443,7 +446,7 @@ mod tests {
     #[test]
     fn a_file_name_as_data_suggests_the_at_sign() {
         let failure = |data: &str| {
-            let arguments = PublishArguments::of_one("t".to_owned(), data.to_owned());
+            let arguments = PublishArguments::single("t".to_owned(), data.to_owned());
             format!("{:?}", not_json(&build(&arguments, Some(data)).unwrap_err(), &arguments))
         };
         assert!(failure("order.json").contains("write @order.json"));

@@ -13,7 +13,7 @@ use crate::{
     page::Limit,
     publish::read_file,
     session::{Session, update_mask},
-    terminal::{is_stdin_piped, say},
+    terminal::{is_stdin_piped, print_status},
 };
 
 #[derive(Debug, Subcommand)]
@@ -92,13 +92,13 @@ enum CompatibilityArgument {
 
 impl From<CompatibilityArgument> for i32 {
     fn from(compatibility: CompatibilityArgument) -> Self {
-        let promise = match compatibility {
+        let mode = match compatibility {
             CompatibilityArgument::Backward => v1::Compatibility::Backward,
             CompatibilityArgument::Forward => v1::Compatibility::Forward,
             CompatibilityArgument::Full => v1::Compatibility::Full,
             CompatibilityArgument::None => v1::Compatibility::None,
         };
-        promise.into()
+        mode.into()
     }
 }
 
@@ -170,7 +170,7 @@ async fn create(arguments: CreateSchemaArguments, session: &Session) -> Result<(
     let schema = v1::Schema { id, description, compatibility, document, ..v1::Schema::default() };
     let request = v1::CreateSchemaRequest { schema: Some(schema), request_id: Client::request_id() };
     let created = session
-        .call_again(&attempted, async |client| {
+        .call_with_retry(&attempted, async |client| {
             client.schemas().create_schema(client.request(request.clone())).await
         })
         .await?;
@@ -186,14 +186,14 @@ async fn add_version(arguments: AddArguments, session: &Session) -> Result<(), F
         request_id: Client::request_id(),
     };
     let created = session
-        .call_again(&attempted, async |client| {
+        .call_with_retry(&attempted, async |client| {
             client.schemas().create_schema_version(client.request(request.clone())).await
         })
         .await?;
     session.output.record(&created)?;
     if !created.subscription_ids.is_empty() {
         let subscriptions = created.subscription_ids.join(", ");
-        say(&format!(
+        print_status(&format!(
             "these subscriptions keep their current schema version until you update them: {subscriptions}"
         ));
     }
@@ -239,7 +239,7 @@ async fn get_version(id: String, version: u32, session: &Session) -> Result<(), 
     if session.output.is_json() {
         return session.output.record(&version);
     }
-    say(&format!("version {} · dataschema {}", version.version, version.dataschema));
+    print_status(&format!("version {} · dataschema {}", version.version, version.dataschema));
     session.output.text(&version.document)
 }
 

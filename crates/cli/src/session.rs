@@ -59,7 +59,7 @@ pub(crate) struct Session {
 }
 
 /// The maximum number of attempts for an idempotent request.
-const TRIES_MAX: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 
 /// Returns true if the connection closed before the response arrived.
 fn is_lost(status: &Status) -> bool {
@@ -86,23 +86,23 @@ impl Session {
         attempted: &str,
         send: impl AsyncFnOnce(Client) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
-        let answered = send(self.connect().await?).await;
-        answered.map(Response::into_inner).map_err(|status| Failure::from_status(attempted, &status))
+        let result = send(self.connect().await?).await;
+        result.map(Response::into_inner).map_err(|status| Failure::from_status(attempted, &status))
     }
 
     /// Sends a request like [`Self::call`], but retries if the connection closes before the response arrives. The
     /// request must be idempotent.
-    pub(crate) async fn call_again<R>(
+    pub(crate) async fn call_with_retry<R>(
         &self,
         attempted: &str,
         send: impl AsyncFn(Client) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
-        let mut tries_left = TRIES_MAX - 1;
+        let mut retries_left = ATTEMPTS_MAX - 1;
         loop {
             match send(self.connect().await?).await {
-                Err(status) if is_lost(&status) && tries_left > 0 => tries_left -= 1,
-                answer => {
-                    return answer
+                Err(status) if is_lost(&status) && retries_left > 0 => retries_left -= 1,
+                result => {
+                    return result
                         .map(Response::into_inner)
                         .map_err(|status| Failure::from_status(attempted, &status));
                 }

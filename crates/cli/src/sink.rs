@@ -11,7 +11,7 @@ use prost_types::FieldMask;
 use self::flags::{CreateSinkCommand, SinkFlags};
 use crate::{
     age::parse_proto_duration, failure::Failure, output::OutputRecord, page::Limit, session::Session,
-    terminal::say,
+    terminal::print_status,
 };
 
 const SAVE_SECRET: &str = "Save the secret now. It will not be shown again.";
@@ -91,7 +91,7 @@ async fn create(command: CreateSinkCommand, session: &Session) -> Result<(), Fai
     let (sink, _) = command.flags.to_sink(command.kind).await?;
     let request = v1::CreateSinkRequest { sink: Some(sink), request_id: Client::request_id() };
     let created = session
-        .call_again(attempted, async |client| {
+        .call_with_retry(attempted, async |client| {
             client.sinks().create_sink(client.request(request.clone())).await
         })
         .await?;
@@ -100,10 +100,10 @@ async fn create(command: CreateSinkCommand, session: &Session) -> Result<(), Fai
     if fanfare_api::sink_kind(&sink)
         .is_some_and(|(_, settings)| settings.fields().any(|(field, _)| field.is_sensitive()))
     {
-        say(SAVE_SECRET);
+        print_status(SAVE_SECRET);
     }
     let reference = if sink.name.is_empty() { sink.id } else { sink.name };
-    say(&format!("next: fanfare subscription create --sink {reference} --type TYPE"));
+    print_status(&format!("next: fanfare subscription create --sink {reference} --type TYPE"));
     Ok(())
 }
 
@@ -158,12 +158,12 @@ async fn rotate_secret(
         request_id: Client::request_id(),
     };
     let rotated = session
-        .call_again(&attempted, async |client| {
+        .call_with_retry(&attempted, async |client| {
             client.sinks().rotate_sink_secret(client.request(request.clone())).await
         })
         .await?;
     session.output.record(&rotated.sink.ok_or_else(|| Failure::incomplete(&attempted))?)?;
-    say(SAVE_SECRET);
+    print_status(SAVE_SECRET);
     Ok(())
 }
 

@@ -6,8 +6,8 @@ use crate::{
     names,
     page::Limit,
     session::Session,
-    subscription::{NODE_PAUSED, StatusLine, SubscriptionHealth, collect_health, listed_letters},
-    terminal::{count, say},
+    subscription::{NODE_PAUSED, StatusLine, SubscriptionHealth, collect_health, dead_letter_count},
+    terminal::{count, print_status},
 };
 
 pub(crate) async fn run(limit: &Limit, session: &Session) -> Result<(), Failure> {
@@ -25,15 +25,15 @@ pub(crate) async fn run(limit: &Limit, session: &Session) -> Result<(), Failure>
     let summary = if is_paused { NODE_PAUSED.to_owned() } else { summary(&healths) };
     session
         .output
-        .table(&healths.into_iter().map(StatusLine).collect::<Vec<_>>(), &names::of_sinks(&client).await)?;
-    say(&summary);
+        .table(&healths.into_iter().map(StatusLine).collect::<Vec<_>>(), &names::for_sinks(&client).await)?;
+    print_status(&summary);
     Ok(())
 }
 
 fn summary(healths: &[SubscriptionHealth]) -> String {
     let failing = healths.iter().filter(|health| health.needs_attention()).count();
     let pending: u64 = healths.iter().flat_map(|health| &health.stats).map(|stats| stats.pending).sum();
-    let dead: u64 = healths.iter().flat_map(|health| &health.stats).map(listed_letters).sum();
+    let dead: u64 = healths.iter().flat_map(|health| &health.stats).map(dead_letter_count).sum();
     let loss = healths.iter().filter_map(SubscriptionHealth::until_loss).min();
     let loss = match loss {
         None => String::new(),
@@ -59,8 +59,8 @@ mod tests {
 
     #[test]
     fn redriven_and_purged_dead_letters_are_not_counted() {
-        let given_up = SubscriptionStats { dead_lettered: 7, redriven: 2, purged: 1, ..Default::default() };
-        assert_eq!(listed_letters(&given_up), 4);
-        assert_eq!(listed_letters(&SubscriptionStats { redriven: 6, ..given_up }), 0);
+        let stats = SubscriptionStats { dead_lettered: 7, redriven: 2, purged: 1, ..Default::default() };
+        assert_eq!(dead_letter_count(&stats), 4);
+        assert_eq!(dead_letter_count(&SubscriptionStats { redriven: 6, ..stats }), 0);
     }
 }

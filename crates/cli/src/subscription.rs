@@ -17,11 +17,11 @@ use crate::{
     page::Limit,
     session::Session,
     start::StartArgument,
-    terminal::say,
+    terminal::print_status,
 };
 
 pub(crate) use health::{StatusLine, SubscriptionHealth, collect as collect_health};
-pub(crate) use stats::{NODE_PAUSED, listed_letters};
+pub(crate) use stats::{NODE_PAUSED, dead_letter_count};
 
 #[derive(Debug, Subcommand)]
 pub enum SubscriptionCommand {
@@ -156,12 +156,12 @@ async fn create(arguments: CreateSubscriptionArguments, session: &Session) -> Re
     let request =
         v1::CreateSubscriptionRequest { subscription: Some(subscription), request_id: Client::request_id() };
     let created = session
-        .call_again(attempted, async |client| {
+        .call_with_retry(attempted, async |client| {
             client.subscriptions().create_subscription(client.request(request.clone())).await
         })
         .await;
     let subscription = show_saved(created.map(|created| created.subscription), &selectors, session).await?;
-    say(&format!("next: fanfare subscription stats {}", name_or_id(&subscription)));
+    print_status(&format!("next: fanfare subscription stats {}", name_or_id(&subscription)));
     Ok(())
 }
 
@@ -181,7 +181,7 @@ async fn show_saved(
     };
     session.output.record(&subscription)?;
     if subscription.reconciling {
-        say("the subscription was saved, but some partitions have not applied it yet");
+        print_status("the subscription was saved, but some partitions have not applied it yet");
     }
     if !selectors.is_empty()
         && let Ok(client) = session.connect().await
@@ -212,14 +212,14 @@ async fn list(limit: &Limit, session: &Session) -> Result<(), Failure> {
     if session.output.is_json() {
         return subscriptions.iter().try_for_each(|subscription| session.output.record(subscription));
     }
-    session.output.table(&collect_health(&client, subscriptions).await, &names::of_sinks(&client).await)
+    session.output.table(&collect_health(&client, subscriptions).await, &names::for_sinks(&client).await)
 }
 
 async fn pause(id: String, session: &Session) -> Result<(), Failure> {
     let attempted = format!("pause subscription {id}");
     let request = v1::PauseSubscriptionRequest { id, etag: String::new(), request_id: Client::request_id() };
     let paused = session
-        .call_again(&attempted, async |client| {
+        .call_with_retry(&attempted, async |client| {
             client.subscriptions().pause_subscription(client.request(request.clone())).await
         })
         .await?;
@@ -230,7 +230,7 @@ async fn resume(id: String, session: &Session) -> Result<(), Failure> {
     let attempted = format!("resume subscription {id}");
     let request = v1::ResumeSubscriptionRequest { id, etag: String::new(), request_id: Client::request_id() };
     let resumed = session
-        .call_again(&attempted, async |client| {
+        .call_with_retry(&attempted, async |client| {
             client.subscriptions().resume_subscription(client.request(request.clone())).await
         })
         .await?;
@@ -243,7 +243,7 @@ async fn seek(arguments: SeekArguments, session: &Session) -> Result<(), Failure
     let (etag, request_id) = (String::new(), Client::request_id());
     let request = v1::SeekSubscriptionRequest { id, start: Some(from.0), etag, request_id };
     let sought = session
-        .call_again(&attempted, async |client| {
+        .call_with_retry(&attempted, async |client| {
             client.subscriptions().seek_subscription(client.request(request.clone())).await
         })
         .await?;

@@ -25,12 +25,12 @@ pub enum Format {
 static PROGRESS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 
 /// Writes a status message to stderr, ignoring write errors.
-pub(crate) fn say(text: &str) {
-    say_labelled("", Style::new(), text);
+pub(crate) fn print_status(text: &str) {
+    print_labelled("", Style::new(), text);
 }
 
 /// Writes a status message to stderr, after a coloured label such as `error: `.
-pub(crate) fn say_labelled(label: &str, style: Style, text: &str) {
+pub(crate) fn print_labelled(label: &str, style: Style, text: &str) {
     let style = if has_color(&io::stderr()) { style } else { Style::new() };
     let text = text.lines().map(printable).collect::<Vec<_>>().join("\n");
     PROGRESS.suspend(|| drop(writeln!(io::stderr(), "{style}{label}{style:#}{text}")));
@@ -38,7 +38,7 @@ pub(crate) fn say_labelled(label: &str, style: Style, text: &str) {
 
 /// Writes a warning to stderr.
 pub(crate) fn warn(text: &str) {
-    say_labelled("warning: ", anstyle::AnsiColor::Yellow.on_default().bold(), text);
+    print_labelled("warning: ", anstyle::AnsiColor::Yellow.on_default().bold(), text);
 }
 
 /// Returns true if `stream` is a terminal and `NO_COLOR` is not set, or if `CLICOLOR_FORCE` is set.

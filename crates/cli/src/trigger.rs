@@ -9,7 +9,7 @@ use crate::{
     failure::Failure,
     publish::{self, PublishArguments},
     session::Session,
-    terminal::say,
+    terminal::print_status,
 };
 
 /// The depth from which only required properties are generated, so that recursive schemas terminate.
@@ -35,22 +35,22 @@ pub(crate) async fn run(name: String, session: &Session) -> Result<(), Failure> 
             .ok_or_else(|| Failure::incomplete(&attempted))?;
     }
     let data = sample(&schema).to_string();
-    say(&format!("data: {data}"));
-    Box::pin(publish::run(PublishArguments::of_one(name, data), session)).await
+    print_status(&format!("data: {data}"));
+    Box::pin(publish::run(PublishArguments::single(name, data), session)).await
 }
 
 /// Generates data that is valid for most schemas. A schema's own `examples` take precedence, so adding one fixes a
 /// schema for which the generated data is invalid.
 fn sample(schema: &Value) -> Value {
-    SampleMaker { root: schema, steps: 0 }.value(schema, 0)
+    SampleGenerator { root: schema, steps: 0 }.value(schema, 0)
 }
 
-struct SampleMaker<'a> {
+struct SampleGenerator<'a> {
     root: &'a Value,
     steps: usize,
 }
 
-impl SampleMaker<'_> {
+impl SampleGenerator<'_> {
     fn value(&mut self, schema: &Value, depth: usize) -> Value {
         self.steps += 1;
         if depth > DEPTH_MAX || self.steps > STEPS_MAX {

@@ -9,11 +9,11 @@ use crate::{
 
 /// Prints `error` and returns its exit code. If the command line asks for JSON output, the error is printed as JSON.
 #[must_use]
-pub fn answer(error: &clap::Error, line: &[impl AsRef<OsStr>]) -> ExitCode {
+pub fn report_usage(error: &clap::Error, line: &[impl AsRef<OsStr>]) -> ExitCode {
     if error.use_stderr() && wants_json(line) {
         let text = error.render().to_string();
-        let said = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
-        let message = said.split_whitespace().collect::<Vec<_>>().join(" ");
+        let first_paragraph = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
+        let message = first_paragraph.split_whitespace().collect::<Vec<_>>().join(" ");
         return Failure::new(Exit::Usage, message, "run the command with --help").report(Format::Json);
     }
     // Ignore write errors, such as a closed pipe.

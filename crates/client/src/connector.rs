@@ -94,14 +94,14 @@ impl NodeConnector {
     /// # Errors
     /// Returns the last node's error if all nodes fail.
     pub(crate) async fn connect(&self) -> Result<Channel, ConnectError> {
-        let mut tried = 1;
+        let mut attempts = 1;
         loop {
             let connected = self.connect_first().await;
-            if connected.is_ok() || tried == self.nodes.len() {
+            if connected.is_ok() || attempts == self.nodes.len() {
                 return connected;
             }
             self.skip_node();
-            tried += 1;
+            attempts += 1;
         }
     }
 
@@ -112,7 +112,7 @@ impl NodeConnector {
     }
 
     /// Returns one connector per node, each of which tries that node first. Returns none if there is only one node.
-    pub(crate) fn of_each_node(&self) -> impl Iterator<Item = Self> {
+    pub(crate) fn per_node(&self) -> impl Iterator<Item = Self> {
         let indexes = (0..self.nodes.len()).filter(|_| self.nodes.len() > 1);
         indexes.map(|index| Self { first: Arc::new(index.into()), is_silent: Arc::default(), ..self.clone() })
     }
@@ -137,21 +137,21 @@ impl NodeConnector {
 
     /// Connects to the current node and waits for its first bytes.
     async fn connect_first(&self) -> Result<Channel, ConnectError> {
-        let (greeted, greeting) = oneshot::channel();
-        let (connector, mut greeted) = (self.clone(), Some(greeted));
+        let (first_bytes_tx, first_bytes_rx) = oneshot::channel();
+        let (connector, mut first_bytes_tx) = (self.clone(), Some(first_bytes_tx));
         let service = service_fn(move |uri: Uri| {
             // Only inspect the first connection. Reconnects are triggered by calls, which report their own errors.
-            let (connector, mut greeted) = (connector.clone(), greeted.take());
+            let (connector, mut first_bytes_tx) = (connector.clone(), first_bytes_tx.take());
             Box::pin(async move {
-                let socket = if greeted.is_some() {
+                let socket = if first_bytes_tx.is_some() {
                     Either::Left(connector.dial(&uri).await?)
                 } else {
                     Either::Right(connector.dial_any().await?)
                 };
                 let inspected = InspectReader::new(socket, move |bytes: &[u8]| {
-                    if let Some(greeted) = greeted.take() {
+                    if let Some(first_bytes_tx) = first_bytes_tx.take() {
                         // The receiver is gone if the client has stopped waiting.
-                        drop(greeted.send(FirstBytes::of(bytes)));
+                        drop(first_bytes_tx.send(FirstBytes::of(bytes)));
                     }
                 });
                 Ok::<_, StdError>(TokioIo::new(inspected))
@@ -165,11 +165,11 @@ impl NodeConnector {
                 None => ConnectError::Unreachable { addr, source },
             }
         })?;
-        match timeout(self.limit, greeting).await {
+        match timeout(self.limit, first_bytes_rx).await {
             Ok(Ok(FirstBytes::Http2)) => Ok(channel),
             Ok(Ok(FirstBytes::TlsAlert)) => Err(ConnectError::Encrypted { addr: addr.clone() }),
             Ok(Ok(FirstBytes::Other) | Err(_)) | Err(_) => {
-                Err(ConnectError::Unanswered { addr: addr.clone() })
+                Err(ConnectError::UnexpectedResponse { addr: addr.clone() })
             }
         }
     }
@@ -180,14 +180,14 @@ impl NodeConnector {
         if self.is_silent.load(Ordering::Relaxed) {
             self.skip_node();
         }
-        let mut tried = 1;
+        let mut attempts = 1;
         let socket = loop {
             let dialled = self.dial(self.first().endpoint.uri()).await;
-            if dialled.is_ok() || tried == self.nodes.len() {
+            if dialled.is_ok() || attempts == self.nodes.len() {
                 break dialled?;
             }
             self.skip_node();
-            tried += 1;
+            attempts += 1;
         };
         self.is_silent.store(true, Ordering::Relaxed);
         let mut is_silent = Some(self.is_silent.clone());
@@ -243,12 +243,12 @@ mod tests {
         let options = Options { addr, timeout: Duration::from_secs(3600), ca_pem: None, key: None };
         let connector = NodeConnector::new(&options).unwrap();
         connector.first.store(0, Ordering::Relaxed);
-        let greeting = async {
+        let first_bytes_rx = async {
             let (mut socket, _) = serving.accept().await.unwrap();
             socket.write_all(&EMPTY_SETTINGS).await.unwrap();
             socket
         };
-        let both = async { tokio::join!(connector.connect(), greeting) };
+        let both = async { tokio::join!(connector.connect(), first_bytes_rx) };
         let (connected, _socket) = timeout(Duration::from_secs(60), both).await.unwrap();
         connected.unwrap();
     }
@@ -262,7 +262,7 @@ mod tests {
         let addresses = nodes.each_ref().map(|node| format!("http://{}", node.local_addr().unwrap()));
         let options =
             Options { addr: addresses.join(","), timeout: CONNECT_TIMEOUT, ca_pem: None, key: None };
-        let connector = NodeConnector::new(&options).unwrap().of_each_node().next().unwrap();
+        let connector = NodeConnector::new(&options).unwrap().per_node().next().unwrap();
         drop(connector.dial_any().await.unwrap());
         let mut socket = connector.dial_any().await.unwrap();
         assert_eq!(connector.first().addr, addresses[1]);

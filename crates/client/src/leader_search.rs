@@ -28,7 +28,7 @@ impl LeaderSearch {
         if found.is_none() && self.begun_at.is_none_or(|begun_at| begun_at.elapsed() >= INTERVAL) {
             self.begun_at = Some(Instant::now());
             let in_time = |node| async { timeout(INTERVAL, probe(node)).await.ok()? };
-            self.probes = client.of_each_node().map(in_time).collect();
+            self.probes = client.per_node().map(in_time).collect();
         }
         found
     }

@@ -75,13 +75,13 @@ pub enum ConnectError {
     #[error("the API key contains invalid characters")]
     Key,
     #[error("the CA file is not a valid list of PEM certificates")]
-    Authorities,
+    InvalidCaFile,
     #[error("cannot connect to {addr}")]
     Unreachable { addr: String, source: tonic::transport::Error },
     #[error("cannot connect to {addr}: the server requires TLS")]
     Encrypted { addr: String },
     #[error("cannot connect to {addr}: the server did not respond like a Fanfare node")]
-    Unanswered { addr: String },
+    UnexpectedResponse { addr: String },
     #[error("cannot connect to {addr}")]
     Tls { addr: String, source: TlsError },
 }
@@ -120,8 +120,8 @@ impl Client {
     }
 
     /// Returns one client per configured node, or none if there is only one node.
-    fn of_each_node(&self) -> impl Iterator<Item = Self> {
-        self.connector.of_each_node().map(|connector| Self {
+    fn per_node(&self) -> impl Iterator<Item = Self> {
+        self.connector.per_node().map(|connector| Self {
             channel: connector.connect_lazily(),
             connector,
             ..self.clone()

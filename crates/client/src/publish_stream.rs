@@ -314,19 +314,19 @@ impl PublishStream {
         Ok(())
     }
 
-    fn settle_request(&mut self, answer: v1::PublishStreamResults) -> Result<(), Status> {
+    fn settle_request(&mut self, response: v1::PublishStreamResults) -> Result<(), Status> {
         self.oldest_sent_at = Instant::now();
         let request =
             self.in_flight.requests.pop_front().ok_or_else(|| protocol_error("unexpected response"))?;
         self.in_flight.events -= request.events.len() as u64;
         self.in_flight.bytes -= request.bytes;
-        if request.sequence != answer.sequence {
+        if request.sequence != response.sequence {
             return Err(protocol_error("response out of order"));
         }
         let count = request.events.len();
-        let results = match answer.first_position {
-            Some(first) => run(first, answer.count),
-            None => answer.results,
+        let results = match response.first_position {
+            Some(first) => run(first, response.count),
+            None => response.results,
         };
         if count != results.len() {
             return Err(protocol_error("response has the wrong number of results"));
@@ -392,7 +392,7 @@ impl PublishStream {
         self.resend_at = self.retries.retry_at(delay);
         let oldest = self.retry_queue.values().filter_map(|pending| pending.first_rejected).min();
         let waited = oldest.map(|oldest| now - oldest).unwrap_or_default();
-        let helps = retry_after.is_some() || reconnect_helps(status.code());
+        let helps = retry_after.is_some() || should_reconnect(status.code());
         if waited < self.retries.limit() && helps { Ok(()) } else { Err(status) }
     }
 }
@@ -447,7 +447,7 @@ fn retry_after(status: &Status) -> Option<Duration> {
     status.get_details_retry_info()?.retry_delay
 }
 
-fn reconnect_helps(code: Code) -> bool {
+fn should_reconnect(code: Code) -> bool {
     // A dropped connection surfaces as UNKNOWN or CANCELLED, depending on which layer detects it first.
     matches!(code, Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded)
 }

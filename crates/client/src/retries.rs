@@ -8,8 +8,8 @@ use tonic_types::StatusExt;
 
 /// The default retry timeout, measured from the first rejection.
 const RETRY_FOR: Duration = Duration::from_secs(30);
-/// Fail over after `limit / ANOTHER_NODE_AFTER` without a commit, because the node may be cut off from the cluster.
-const ANOTHER_NODE_AFTER: u32 = 10;
+/// Fail over after `limit / FAILOVER_DIVISOR` without a commit, because the node may be cut off from the cluster.
+const FAILOVER_DIVISOR: u32 = 10;
 /// The error reason for an event that was rejected only because an earlier event was.
 const BEHIND: &str = "ABORTED_BEHIND";
 
@@ -69,7 +69,7 @@ impl RetryTracker {
 
     /// Returns whether the stream should fail over to another node, and resets the failover timer if so.
     pub(crate) fn suggest_another_node(&mut self) -> bool {
-        let failover_after = self.limit / ANOTHER_NODE_AFTER;
+        let failover_after = self.limit / FAILOVER_DIVISOR;
         let suggests = self.node_since.is_some_and(|since| since.elapsed() >= failover_after);
         if suggests {
             self.node_since = None;
@@ -89,9 +89,9 @@ impl RetryTracker {
     ///
     /// An event whose first rejection is [`BEHIND`] has not been attempted yet, so it is always resent.
     pub(crate) fn are_final(&self, rejection: &Status, first_rejected: Option<Instant>) -> bool {
-        let is_untried = first_rejected.is_none() && reason(rejection) == BEHIND;
+        let is_unattempted = first_rejected.is_none() && reason(rejection) == BEHIND;
         let since = first_rejected.into_iter().chain(self.since).min();
-        !is_untried && since.is_some_and(|since| since.elapsed() >= self.limit)
+        !is_unattempted && since.is_some_and(|since| since.elapsed() >= self.limit)
     }
 
     /// Returns the time of the next attempt, which is `delay` from now but no later than the retry deadline.

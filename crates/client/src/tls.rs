@@ -64,12 +64,12 @@ pub(crate) fn config(ca_pem: Option<&str>) -> Result<ClientConfig, ConnectError>
     let mut roots = RootCertStore::empty();
     match ca_pem {
         Some(pem) => {
-            for authority in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-                let authority = authority.map_err(|_| ConnectError::Authorities)?;
-                roots.add(authority).map_err(|_| ConnectError::Authorities)?;
+            for ca in CertificateDer::pem_slice_iter(pem.as_bytes()) {
+                let ca = ca.map_err(|_| ConnectError::InvalidCaFile)?;
+                roots.add(ca).map_err(|_| ConnectError::InvalidCaFile)?;
             }
             if roots.is_empty() {
-                return Err(ConnectError::Authorities);
+                return Err(ConnectError::InvalidCaFile);
             }
         }
         // Skip system certificates that rustls cannot parse. A server that depends on one fails with an unknown issuer.

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use fanfare_client::{Acknowledgement, Client, EventBuilder, Options, PublishStream};
 use fanfare_proto::cloudevents::v1::CloudEvent;
-use fanfare_testkit::{FakePublisher, refusal};
+use fanfare_testkit::{FakePublisher, rejection};
 use tokio::net::TcpListener;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
@@ -28,10 +28,10 @@ async fn open_any(addresses: &[String]) -> PublishStream {
 }
 
 async fn publish(fake: &FakePublisher, count: u64, batch: u64) -> BTreeMap<u64, Acknowledgement> {
-    publish_along(open(fake).await, count, batch).await
+    publish_on(open(fake).await, count, batch).await
 }
 
-async fn publish_along(mut stream: PublishStream, count: u64, batch: u64) -> BTreeMap<u64, Acknowledgement> {
+async fn publish_on(mut stream: PublishStream, count: u64, batch: u64) -> BTreeMap<u64, Acknowledgement> {
     let mut acknowledged = BTreeMap::new();
     for first in (0..count).step_by(usize::try_from(batch).unwrap()) {
         let events = (first..count.min(first + batch)).map(event).collect();
@@ -84,11 +84,11 @@ async fn events_are_committed_in_order() {
 async fn rejected_event_is_resent_before_later_events() {
     for batch in [1, 5] {
         let fake = fake(32);
-        fake.state().refuse =
+        fake.state().reject =
             [("0", 1), ("4", 3), ("7", 1), ("20", 2)].map(|(id, n)| (id.to_owned(), n)).into();
         let acknowledged = publish(&fake, 40, batch).await;
         check(&fake, &acknowledged, 40, &[]);
-        assert!(fake.state().refuse.values().all(|&left| left == 0));
+        assert!(fake.state().reject.values().all(|&left| left == 0));
     }
 }
 
@@ -113,9 +113,9 @@ async fn every_retryable_rejection_is_resent_and_stored_once() {
         let is_unknown = reason == "OUTCOME_UNKNOWN";
         {
             let mut state = fake.state();
-            state.refusal = refusal(code, reason, Some(1));
-            state.refusal_commits = is_unknown;
-            state.refuse = [("3", 1), ("4", 1), ("10", 1)].map(|(id, n)| (id.to_owned(), n)).into();
+            state.rejection = rejection(code, reason, Some(1));
+            state.rejection_commits = is_unknown;
+            state.reject = [("3", 1), ("4", 1), ("10", 1)].map(|(id, n)| (id.to_owned(), n)).into();
         }
         let acknowledged = publish(&fake, 30, 4).await;
         check(&fake, &acknowledged, 30, &[]);
@@ -135,8 +135,8 @@ async fn permanent_rejection_skips_only_that_event() {
         let fake = fake(32);
         {
             let mut state = fake.state();
-            state.refusal = refusal(code, reason, None);
-            state.refuse = [("5", 1), ("6", 1)].map(|(id, n)| (id.to_owned(), n)).into();
+            state.rejection = rejection(code, reason, None);
+            state.reject = [("5", 1), ("6", 1)].map(|(id, n)| (id.to_owned(), n)).into();
         }
         let acknowledged = publish(&fake, 20, 4).await;
         check(&fake, &acknowledged, 20, &[5, 6]);
@@ -145,7 +145,7 @@ async fn permanent_rejection_skips_only_that_event() {
     }
     let fake = fake(32);
     fake.state().poison = ["5".to_owned()].into();
-    fake.state().refuse = [("2".to_owned(), 1)].into();
+    fake.state().reject = [("2".to_owned(), 1)].into();
     let acknowledged = publish(&fake, 20, 4).await;
     check(&fake, &acknowledged, 20, &[5]);
 }
@@ -157,12 +157,12 @@ async fn aborted_stream_is_reopened_and_stores_nothing_twice() {
     let ends = [
         Status::unavailable("cut"),
         Status::deadline_exceeded("late"),
-        Status::with_error_details(Code::ResourceExhausted, "no room", overloaded),
+        Status::with_error_details(Code::ResourceExhausted, "overloaded", overloaded),
     ];
     for end in ends {
         let fake = fake(16);
         fake.state().cuts = 2;
-        fake.state().cut_with = end;
+        fake.state().disconnect_status = end;
         let acknowledged = publish(&fake, 30, 2).await;
         check(&fake, &acknowledged, 30, &[]);
         assert_eq!(fake.state().streams, 3);
@@ -173,7 +173,7 @@ async fn aborted_stream_is_reopened_and_stores_nothing_twice() {
 #[tokio::test]
 async fn stream_moves_off_a_stopping_node_without_errors() {
     let fake = fake(16);
-    fake.announce_stops(3);
+    fake.announce_shutdowns(3);
     let acknowledged = publish(&fake, 90, 2).await;
     check(&fake, &acknowledged, 90, &[]);
     assert_eq!(fake.state().streams, 4);
@@ -197,7 +197,7 @@ async fn dead_node_is_skipped_on_every_reconnect() {
         let fake = fake(16);
         fake.state().breaks = 3;
         let addresses = [format!("http://{closed}"), fake.listen().await, format!("http://{closed}")];
-        let acknowledged = publish_along(open_any(&addresses).await, 60, 2).await;
+        let acknowledged = publish_on(open_any(&addresses).await, 60, 2).await;
         check(&fake, &acknowledged, 60, &[]);
         assert_eq!(fake.state().streams, 4);
     }
@@ -206,14 +206,14 @@ async fn dead_node_is_skipped_on_every_reconnect() {
 #[tokio::test]
 async fn stream_fails_over_from_a_node_that_commits_nothing() {
     let cut_off = fake(16);
-    cut_off.state().refuse_every = Some(1);
+    cut_off.state().reject_every = Some(1);
     let cut_off_address = cut_off.listen().await;
     // Each stream starts at a random node, so repeat until one starts at the failing node.
     for _ in 0..64 {
         let fake = fake(16);
         let addresses = [cut_off_address.clone(), fake.listen().await];
         let stream = open_any(&addresses).await.retry_for(Duration::from_secs(2));
-        let acknowledged = publish_along(stream, 30, 2).await;
+        let acknowledged = publish_on(stream, 30, 2).await;
         check(&fake, &acknowledged, 30, &[]);
         if cut_off.state().streams > 1 {
             return;
@@ -227,7 +227,7 @@ async fn final_status_ends_the_stream_with_its_reason() {
     for end in [Status::unauthenticated("no such key"), Status::invalid_argument("not a request")] {
         let fake = fake(16);
         fake.state().cuts = 1;
-        fake.state().cut_with = end.clone();
+        fake.state().disconnect_status = end.clone();
         let mut stream = open(&fake).await;
         stream.send(vec![event(0)]).await.unwrap();
         assert_eq!(stream.next().await.unwrap_err().code(), end.code());
@@ -239,7 +239,7 @@ async fn final_status_ends_the_stream_with_its_reason() {
 async fn resends_stay_below_the_request_limits() {
     let fake = fake(5_000);
     // All later events are sent before the rejection arrives, and a third of them share its partition.
-    fake.state().refuse = [("501".to_owned(), 1)].into();
+    fake.state().reject = [("501".to_owned(), 1)].into();
     let acknowledged = publish(&fake, 4_000, 500).await;
     check(&fake, &acknowledged, 4_000, &[]);
     assert!(fake.state().request_events_max <= 1_000);
@@ -273,7 +273,7 @@ async fn byte_window_is_respected() {
         stream.send(vec![event.unwrap().build()]).await.unwrap();
     }
     while stream.next().await.unwrap().is_some() {}
-    let (events, bytes) = fake.state().unanswered_max;
+    let (events, bytes) = fake.state().in_flight_max;
     assert!((5..10).contains(&events) && bytes <= 10_000, "{events} events of {bytes} bytes");
 }
 
@@ -282,14 +282,14 @@ async fn announced_event_window_is_respected() {
     let fake = fake(10);
     let acknowledged = publish(&fake, 60, 3).await;
     check(&fake, &acknowledged, 60, &[]);
-    assert_eq!(fake.state().unanswered_max.0, 9, "three requests of three fit into ten events");
+    assert_eq!(fake.state().in_flight_max.0, 9, "three requests of three fit into ten events");
 }
 
 #[tokio::test]
 async fn retry_timeout_reports_the_root_cause_and_later_events_fail_fast() {
     let fake = fake(32);
-    fake.state().refusal = refusal(Code::ResourceExhausted, "DISK_FULL", Some(1));
-    fake.state().refuse = (0..11).map(|number: u64| (number.to_string(), u32::MAX)).collect();
+    fake.state().rejection = rejection(Code::ResourceExhausted, "DISK_FULL", Some(1));
+    fake.state().reject = (0..11).map(|number: u64| (number.to_string(), u32::MAX)).collect();
     let mut stream = open(&fake).await.retry_for(Duration::from_millis(200));
     let waits = stream.waits();
     let mut rejected = async |numbers: std::ops::Range<u64>| {
@@ -304,8 +304,8 @@ async fn retry_timeout_reports_the_root_cause_and_later_events_fail_fast() {
     rejected(0..9).await;
     assert!(waits.borrow().as_ref().is_some_and(|wait| wait.why.contains("DISK_FULL")));
     rejected(9..10).await;
-    assert_eq!(fake.state().refuse["9"], u32::MAX - 1, "the event must be attempted only once");
-    fake.state().refuse.clear();
+    assert_eq!(fake.state().reject["9"], u32::MAX - 1, "the event must be attempted only once");
+    fake.state().reject.clear();
     // This event goes to the partition that the last rejection blocked.
     stream.send(vec![event(12)]).await.unwrap();
     assert!(stream.next().await.unwrap().unwrap().outcome.is_ok());

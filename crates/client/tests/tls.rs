@@ -5,7 +5,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use fanfare_client::{Client, ConnectError, Options, TlsError};
-use fanfare_testkit::{Authority, PemCertificate};
+use fanfare_testkit::{CertificateAuthority, PemCertificate};
 use rustls::{
     ServerConfig,
     crypto::ring,
@@ -50,7 +50,7 @@ async fn connect_error(addr: String, ca_pem: Option<String>) -> ConnectError {
 
 #[tokio::test]
 async fn untrusted_server_receives_no_data() {
-    let (trusted, unknown) = (Authority::new(), Authority::new());
+    let (trusted, unknown) = (CertificateAuthority::new(), CertificateAuthority::new());
     let cases = [
         (unknown.sign("localhost"), "issuer is not trusted"),
         (trusted.sign("example.com"), "only valid for DnsName(\"example.com\")"),
@@ -67,8 +67,8 @@ async fn untrusted_server_receives_no_data() {
 
 #[tokio::test]
 async fn tls_mismatch_is_reported() {
-    let authority = Authority::new();
-    let (address, received) = serve(acceptor(&authority.sign("localhost"))).await;
+    let ca = CertificateAuthority::new();
+    let (address, received) = serve(acceptor(&ca.sign("localhost"))).await;
     let error = connect_error(format!("http://{address}"), None).await;
     assert!(matches!(&error, ConnectError::Encrypted { .. }), "{error:?}");
     assert!(received.await.unwrap().is_empty());
@@ -84,12 +84,12 @@ async fn tls_mismatch_is_reported() {
             drop(stream.read_to_end(&mut Vec::new()).await);
         }
     }));
-    let error = connect_error(format!("https://{address}"), Some(authority.pem())).await;
+    let error = connect_error(format!("https://{address}"), Some(ca.pem())).await;
     assert!(matches!(&error, ConnectError::Tls { source: TlsError::Plaintext, .. }), "{error:?}");
     for _ in 0..2 {
         let error = connect_error(format!("http://{address}"), None).await;
-        assert!(matches!(&error, ConnectError::Unanswered { .. }), "{error:?}");
+        assert!(matches!(&error, ConnectError::UnexpectedResponse { .. }), "{error:?}");
     }
     let error = connect_error(format!("https://{address}"), Some("no PEM".to_owned())).await;
-    assert!(matches!(error, ConnectError::Authorities), "{error:?}");
+    assert!(matches!(error, ConnectError::InvalidCaFile), "{error:?}");
 }

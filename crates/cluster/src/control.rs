@@ -10,7 +10,7 @@ use fanfare_partition::{GroupMembership, LeadershipError, Partition, Role};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use crate::{Directory, TcpTransport, founders::BootstrapState};
+use crate::{Directory, TcpTransport, initial_members::BootstrapState};
 
 /// How long to wait for this node to observe the new leader after a leadership transfer.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
@@ -163,7 +163,7 @@ impl ClusterControl {
         let unknown = || ChangeError::NotFound { kind: ObjectKind::Broker, name: node.to_string() };
         let old = cluster.brokers.get(&node).ok_or_else(unknown)?;
         if node == self.catalog.broker()
-            || is_running(transport.inquire(node.0, &old.address).await.ok(), node)
+            || is_running(transport.request_state(node.0, &old.address).await.ok(), node)
         {
             return Err(MembershipChangeError::Running { node, address: old.address.clone() });
         }
@@ -243,7 +243,7 @@ impl ClusterControl {
             return NodeState::Expected;
         }
         let Some(transport) = &self.transport else { return NodeState::Down };
-        let response = transport.inquire(broker.id.0, &broker.address).await.ok();
+        let response = transport.request_state(broker.id.0, &broker.address).await.ok();
         if is_running(response, broker.id) { NodeState::Up } else { NodeState::Down }
     }
 
@@ -267,7 +267,7 @@ impl LeaderChangeError {
 
 fn is_running(response: Option<BootstrapState>, node: BrokerId) -> bool {
     match response {
-        Some(BootstrapState::Member(own) | BootstrapState::Founded(own)) => own.node == node.0,
+        Some(BootstrapState::Member(own) | BootstrapState::Bootstrapped(own)) => own.node == node.0,
         Some(BootstrapState::Empty) | None => false,
     }
 }

@@ -1,5 +1,5 @@
-//! The seam for calls to other brokers: declared here, where a partition is found to be remote, and wired by the
-//! composition root to the connections of the node.
+//! The interface for appending to partitions on other nodes. The composition root implements it with the node's peer
+//! connections.
 
 use fanfare_model::{BrokerId, PartitionId};
 use fanfare_partition::{AppendError, Appended, RecordBatch};
@@ -17,12 +17,12 @@ pub struct RemoteAppend {
 
 /// Appends at other brokers.
 pub trait AppendForwarder: Send + Sync + 'static {
-    /// Ends when the leader has committed the batch or refused it. [`AppendError::NotLeader`] says that nothing was
-    /// appended, also of a leader that was not reached; an answer that was lost is [`AppendError::Unknown`].
+    /// Resolves when the leader has committed or rejected the batch. [`AppendError::NotLeader`] means that nothing
+    /// was appended, including when the leader is unreachable. A lost response yields [`AppendError::Unknown`].
     fn append(&self, append: RemoteAppend) -> BoxFuture<'static, Result<Appended, AppendError>>;
 }
 
-/// The forwarder of a node without peers: nothing is appended, and a later try may find the partition here.
+/// The forwarder for a node without peers. It appends nothing, and a retry may find the partition locally.
 pub struct NoForwarder;
 
 impl AppendForwarder for NoForwarder {

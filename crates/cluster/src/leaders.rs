@@ -41,7 +41,9 @@ pub(crate) async fn take_back(
             *seen += 1;
             *seen >= ROUNDS_MIN
         });
-        let Some((successor, taken)) = first_transfer(missing, Successor::ask).await else { continue };
+        let Some((successor, taken)) = first_transfer(missing, Successor::transfer_to).await else {
+            continue;
+        };
         let partition = successor.partition.id();
         match taken {
             Taken::Yes => tracing::info!(%partition, "reclaimed leadership to balance the cluster"),
@@ -64,7 +66,7 @@ pub(crate) async fn shed_leadership_when_drained(catalog: Catalog, directory: Di
         for partition in led(&directory) {
             let successors = successors(&cluster, partition.id()).into_iter();
             let successors = successors.map(|replica| Successor { partition: partition.clone(), replica });
-            first_transfer(successors, Successor::ask).await;
+            first_transfer(successors, Successor::transfer_to).await;
         }
         sleep(DRAINED_INTERVAL).await;
     }
@@ -105,7 +107,7 @@ struct Successor {
 }
 
 impl Successor {
-    async fn ask(self) -> Result<(), LeadershipError> {
+    async fn transfer_to(self) -> Result<(), LeadershipError> {
         self.partition.transfer_leadership(self.replica.id).await
     }
 }
@@ -223,13 +225,13 @@ mod tests {
             (vec![Err(NotVoter), Err(NotLeader)], None, 2),
         ];
         for (responses, expected, offers) in table {
-            let asked = RefCell::new(0);
+            let attempts = RefCell::new(0);
             let offer = |candidate: usize| {
-                *asked.borrow_mut() += 1;
+                *attempts.borrow_mut() += 1;
                 std::future::ready(responses[candidate])
             };
             assert_eq!(first_transfer(0..responses.len(), offer).await, expected, "{responses:?}");
-            assert_eq!(asked.into_inner(), offers, "{responses:?}");
+            assert_eq!(attempts.into_inner(), offers, "{responses:?}");
         }
     }
 }

@@ -3,11 +3,11 @@
 //! The catalog assigns replicas to nodes. [`Replicas`] opens and closes this node's replicas and publishes them in the
 //! [`Directory`]. All other crates look partitions up there, so a partition can move without affecting its users.
 
+mod bootstrap;
 mod control;
 mod directory;
 mod forward;
-mod founders;
-mod founding;
+mod initial_members;
 mod leaders;
 mod peer;
 mod placement;
@@ -16,14 +16,14 @@ mod roster;
 mod scrub;
 
 pub use self::{
+    bootstrap::{Bootstrap, BootstrapError},
     control::{
         ClusterControl, ClusterStatus, LeaderChangeError, MembershipChangeError, NodeState, NodeStatus,
         PartitionStatus, ReplicaState, ReplicaStatus,
     },
     directory::{Directory, Location, Locations, RouteError},
     forward::{AppendForwarder, NoForwarder, RemoteAppend},
-    founders::{BootstrapState, InitialMembers, InitialMembersError},
-    founding::{BootstrapError, Founding},
+    initial_members::{BootstrapState, InitialMembers, InitialMembersError},
     peer::{PeerTls, TcpTransport},
     replicas::{OpenError, Replicas, ReplicasParts, StreamOptions, append_limits},
 };

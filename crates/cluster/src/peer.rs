@@ -6,11 +6,11 @@
 //! All connections to a peer open and close together. If one fails, the in-flight messages on all of them are lost, and
 //! this is reported as a single disconnect.
 
-mod accepted;
-mod dialled;
 mod frame;
 mod handshake;
+mod inbound;
 mod listener;
+mod outbound;
 mod socket;
 
 use std::{
@@ -30,13 +30,13 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(crate) use self::handshake::HandshakeError;
 pub use self::socket::PeerTls;
-use self::{dialled::DialledPeer, handshake::Handshake, socket::PeerSocket};
+use self::{handshake::Handshake, outbound::OutboundPeer, socket::PeerSocket};
 use crate::{
-    founders::{BootstrapState, InitialMembers},
+    initial_members::{BootstrapState, InitialMembers},
     roster::Roster,
 };
 
-const INQUIRY_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The TCP transport between this node and its peers. Cheap to clone.
 #[derive(Clone)]
@@ -47,7 +47,7 @@ pub struct TcpTransport {
     /// Set after construction, because the host that owns the inbox is created from this transport.
     inbox: Arc<OnceLock<Inbox>>,
     /// The most recent connection to each node.
-    peers: Arc<Mutex<BTreeMap<u64, Weak<DialledPeer>>>>,
+    peers: Arc<Mutex<BTreeMap<u64, Weak<OutboundPeer>>>>,
     /// Tracks the tasks that maintain connections.
     tasks: TaskTracker,
     /// The runtime in which the transport was created. Connection tasks run here regardless of which runtime first
@@ -60,28 +60,28 @@ impl TcpTransport {
     /// each peer reports. Connection tasks are spawned on `tasks` and exit when the host is dropped.
     #[must_use]
     pub fn new(own: Identity, clock: Arc<MajorityClock>, tasks: TaskTracker) -> Self {
-        Self::with_standing(None, BootstrapState::Founded(own), clock, tasks)
+        Self::with_state(None, BootstrapState::Bootstrapped(own), clock, tasks)
     }
 
     /// Like [`Self::new`], but for an initial member, which may not have an identity yet.
     #[must_use]
     pub fn for_initial_member(
-        founders: Arc<InitialMembers>,
-        standing: BootstrapState,
+        initial_members: Arc<InitialMembers>,
+        state: BootstrapState,
         clock: Arc<MajorityClock>,
         tasks: TaskTracker,
     ) -> Self {
-        Self::with_standing(Some(founders), standing, clock, tasks)
+        Self::with_state(Some(initial_members), state, clock, tasks)
     }
 
-    fn with_standing(
-        founders: Option<Arc<InitialMembers>>,
-        standing: BootstrapState,
+    fn with_state(
+        initial_members: Option<Arc<InitialMembers>>,
+        state: BootstrapState,
         clock: Arc<MajorityClock>,
         tasks: TaskTracker,
     ) -> Self {
-        let standing = Arc::new(RwLock::new(standing));
-        let handshake = Handshake { standing, founders, roster: Arc::default(), clock };
+        let state = Arc::new(RwLock::new(state));
+        let handshake = Handshake { state, initial_members, roster: Arc::default(), clock };
         Self {
             handshake,
             tls: None,
@@ -99,8 +99,8 @@ impl TcpTransport {
     }
 
     /// Sets the bootstrap state that this node reports to peers.
-    pub fn stand_as(&self, standing: BootstrapState) {
-        *self.handshake.standing.write() = standing;
+    pub fn set_bootstrap_state(&self, state: BootstrapState) {
+        *self.handshake.state.write() = state;
     }
 
     /// Returns the peers that this node dials and whether each is reachable. A peer counts as reachable until a
@@ -117,8 +117,12 @@ impl TcpTransport {
     }
 
     /// Requests the bootstrap state of node `number`.
-    pub(crate) async fn inquire(&self, number: u64, address: &str) -> Result<BootstrapState, HandshakeError> {
-        self.ask(address, async |socket| self.handshake.inquire(socket, number).await).await
+    pub(crate) async fn request_state(
+        &self,
+        number: u64,
+        address: &str,
+    ) -> Result<BootstrapState, HandshakeError> {
+        self.call(address, async |socket| self.handshake.request_state(socket, number).await).await
     }
 
     /// Requests the cluster id and node id assigned to this empty node, which listens at `own`, from the node at
@@ -128,18 +132,18 @@ impl TcpTransport {
         address: &str,
         own: &str,
     ) -> Result<ClusterMember, HandshakeError> {
-        self.ask(address, async |socket| handshake::request_assignment(socket, own).await).await
+        self.call(address, async |socket| handshake::request_assignment(socket, own).await).await
     }
 
     /// Sends one request on a dedicated connection.
-    async fn ask<T>(
+    async fn call<T>(
         &self,
         address: &str,
         request: impl AsyncFnOnce(&mut PeerSocket) -> Result<T, HandshakeError>,
     ) -> Result<T, HandshakeError> {
-        let asked = async { request(&mut socket::connect(address, self.tls.as_ref()).await?).await };
+        let exchange = async { request(&mut socket::connect(address, self.tls.as_ref()).await?).await };
         let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response");
-        timeout(INQUIRY_TIMEOUT, asked).await.map_err(|_| timed_out())?
+        timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| timed_out())?
     }
 
     /// Keeps the roster in sync with the catalog until `stop` is cancelled, so that replaced nodes are rejected and
@@ -171,7 +175,7 @@ impl TcpTransport {
 
 impl PeerTransport for TcpTransport {
     fn connect(&self, node: u64, address: &str) -> Arc<dyn PeerConnection> {
-        let peer = DialledPeer::start(self.clone(), node, address);
+        let peer = OutboundPeer::start(self.clone(), node, address);
         self.peers.lock().insert(node, Arc::downgrade(&peer));
         peer
     }

@@ -23,12 +23,12 @@ pub(crate) fn missing(
         for index in 0..partitions {
             let partition = PartitionId { stream, index };
             let placed = cluster.replicas.iter().filter(|placed| placed.partition == partition);
-            let mut keepers: BTreeSet<_> = placed.map(|placed| placed.broker).collect();
-            while keepers.len() < replicas {
-                let others = counts.iter_mut().filter(|(broker, _)| !keepers.contains(broker));
+            let mut hosts: BTreeSet<_> = placed.map(|placed| placed.broker).collect();
+            while hosts.len() < replicas {
+                let others = counts.iter_mut().filter(|(broker, _)| !hosts.contains(broker));
                 let Some((&broker, count)) = others.min_by_key(|(_, count)| **count) else { break };
                 *count += 1;
-                keepers.insert(broker);
+                hosts.insert(broker);
                 missing.entry(broker).or_default().push(partition);
             }
         }

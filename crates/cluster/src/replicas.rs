@@ -141,11 +141,11 @@ impl ReplicasParts {
         let placed = partitions.filter_map(|replicas| {
             let own = replicas.iter().find(|placed| placed.broker == broker)?;
             let stream = self.streams.iter().find(|stream| stream.stream == own.partition.stream)?;
-            let mut founders = members(cluster, replicas);
-            let is_complete = founders.len() >= self.replication;
-            founders.sort_unstable_by_key(|founder| founder.replica);
-            founders.truncate(if own.joins { 0 } else { self.replication });
-            let replica = PartitionReplica { partition: own.partition, replica: own.id, founders };
+            let mut initial_members = members(cluster, replicas);
+            let is_complete = initial_members.len() >= self.replication;
+            initial_members.sort_unstable_by_key(|member| member.replica);
+            initial_members.truncate(if own.joins { 0 } else { self.replication });
+            let replica = PartitionReplica { partition: own.partition, replica: own.id, initial_members };
             is_complete.then(|| PlacedHere { replica, options: stream.partition.clone() })
         });
         placed.collect()

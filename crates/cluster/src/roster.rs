@@ -16,9 +16,9 @@ pub(crate) struct Roster {
 impl Roster {
     pub(crate) fn of(cluster: &ClusterView) -> Self {
         let expected = cluster.brokers.values().filter(|broker| !broker.has_joined());
-        let place = |broker: &Broker| (broker.address.clone(), broker.id.0);
+        let entry = |broker: &Broker| (broker.address.clone(), broker.id.0);
         let replaced = cluster.replaced.iter().map(|broker| broker.0).collect();
-        Self { expected: expected.map(place).collect(), replaced }
+        Self { expected: expected.map(entry).collect(), replaced }
     }
 
     /// Returns the id assigned to an empty node at `address`.

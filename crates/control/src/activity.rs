@@ -32,7 +32,7 @@ pub struct RouteFilter {
 }
 
 impl RouteFilter {
-    fn takes(self, subscription: SubscriptionId, sink: SinkId) -> bool {
+    fn matches(self, subscription: SubscriptionId, sink: SinkId) -> bool {
         self.subscription.is_none_or(|own| own == subscription) && self.sink.is_none_or(|own| own == sink)
     }
 }
@@ -82,8 +82,10 @@ impl Control {
         request: ActivityRequest,
         route: RouteFilter,
     ) -> Result<Listed<ErrorRecord, u64>, ControlError> {
-        self.read_activity(tenant, request, |error: &ErrorRecord| route.takes(error.subscription, error.sink))
-            .await
+        self.read_activity(tenant, request, |error: &ErrorRecord| {
+            route.matches(error.subscription, error.sink)
+        })
+        .await
     }
 
     /// Lists changes to the object with the given ID or name. For an API key, also lists the changes made with that

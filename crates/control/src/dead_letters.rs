@@ -51,7 +51,7 @@ impl Control {
         let ListRequest { after, limit } = request;
         let query = DeadLetterQuery { subscription, filter, order, limit, after };
         let page = self.queries().list_dead_letters(tenant.account(), query).await.map_err(unreadable)?;
-        Ok(Listed { items: page.letters, next: page.next })
+        Ok(Listed { items: page.dead_letters, next: page.next })
     }
 
     /// # Errors

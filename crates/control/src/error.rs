@@ -2,7 +2,7 @@
 
 use fanfare_catalog::{ChangeError, ObjectKind, Role};
 use fanfare_cluster::RouteError;
-use fanfare_json_schema::{IncompatibleVersions, SchemaProblem};
+use fanfare_json_schema::{IncompatibleVersions, SchemaError};
 use fanfare_model::{RedriveId, SubscriptionId};
 use fanfare_partition::ReadError;
 use fanfare_sinks::{ConfigError, Failure};
@@ -30,7 +30,7 @@ pub enum ControlError {
     EtagMismatch { kind: ObjectKind, name: String, current: String },
     /// The document is not a valid, supported schema.
     #[error(transparent)]
-    Document(#[from] SchemaProblem),
+    Document(#[from] SchemaError),
     #[error("schema {id}: {why}")]
     Incompatible { id: String, why: IncompatibleVersions },
     /// The sink configuration is invalid. The field path is relative to the sink.

@@ -149,7 +149,7 @@ impl Control {
 fn of_redrive(error: RedriveError, rejection: ControlError) -> ControlError {
     match error {
         RedriveError::Route(elsewhere) => elsewhere.into(),
-        RedriveError::Command(CommandError::Refused(Rejection::Redrive)) => rejection,
+        RedriveError::Command(CommandError::Rejected(Rejection::Redrive)) => rejection,
         RedriveError::Command(CommandError::Unknown) => ChangeError::Unknown.into(),
         RedriveError::Command(_) => ChangeError::Unavailable.into(),
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use fanfare_catalog::{ChangeError, ObjectKind, Schema, SchemaSettings, SchemaVersion, Tenant};
-use fanfare_json_schema::SchemaProblem;
+use fanfare_json_schema::SchemaError;
 use fanfare_model::{SubscribedType, SubscriptionId};
 
 use crate::{
@@ -158,11 +158,11 @@ impl Control {
         let Some(latest) = schema.versions.last().map(|latest| latest.document.clone()) else {
             return Ok(());
         };
-        let (promise, document) = (schema.compatibility, document.to_owned());
+        let (compatibility, document) = (schema.compatibility, document.to_owned());
         let (check, turn) = (self.compatibility_check, self.comparisons.acquire(tenant.account()).await);
         // Hold the permit until the check finishes, even if the caller disconnects.
         let (checked, _) =
-            self.environment.run_blocking(move || (check(promise, &latest, &document), turn)).await;
+            self.environment.run_blocking(move || (check(compatibility, &latest, &document), turn)).await;
         checked.map_err(|why| ControlError::Incompatible { id: schema.id.clone(), why })
     }
 
@@ -173,7 +173,7 @@ impl Control {
         }
         if document.len() > fanfare_json_schema::DOCUMENT_BYTES_MAX {
             let (size_bytes, limit_bytes) = (document.len(), fanfare_json_schema::DOCUMENT_BYTES_MAX);
-            return Err(SchemaProblem::TooLarge { size_bytes, limit_bytes }.into());
+            return Err(SchemaError::TooLarge { size_bytes, limit_bytes }.into());
         }
         let document = document.to_owned();
         Ok(self.environment.run_blocking(move || fanfare_json_schema::compile(&document).map(drop)).await?)

@@ -6,7 +6,7 @@
 use fanfare_activity::{DeliveryRoute, SinkRequest};
 use fanfare_model::{PartitionId, SubscriptionId};
 use fanfare_partition::{LeaderLease, Partition};
-use fanfare_sinks::{Abilities, Delivery, Failure, Outcome};
+use fanfare_sinks::{Capabilities, Delivery, Failure, Outcome};
 use tokio::time::Instant;
 
 use crate::{
@@ -80,8 +80,8 @@ impl Attempt<'_> {
 }
 
 /// Returns a message for the sink's owner if the event exceeds the sink's size limit.
-pub(crate) fn size_violation(event: &[u8], abilities: Abilities) -> Option<String> {
-    let (size, limit) = (event.len(), abilities.event_bytes_max);
+pub(crate) fn size_violation(event: &[u8], capabilities: Capabilities) -> Option<String> {
+    let (size, limit) = (event.len(), capabilities.event_bytes_max);
     (size > limit).then(|| format!("the event is {size} bytes, but the sink accepts at most {limit} bytes"))
 }
 

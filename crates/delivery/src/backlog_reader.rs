@@ -39,7 +39,7 @@ pub(crate) struct FoundEvents {
 }
 
 /// A log event after the subscription's filter is applied.
-enum Seen {
+enum FilteredEvent {
     Buffered(BufferedEvent),
     Unmatched,
     NoMemory,
@@ -56,10 +56,10 @@ impl BacklogReader<'_> {
         let mut found = FoundEvents { events: Vec::new(), end: chunk.next.min(range.end) };
         let events = events_of(&chunk, self.filters);
         for event in events.filter(|event| range.contains(&event.offset)) {
-            match self.look_at(&event) {
-                Seen::Buffered(event) => found.events.push(event),
-                Seen::Unmatched => {}
-                Seen::NoMemory => {
+            match self.apply_filter(&event) {
+                FilteredEvent::Buffered(event) => found.events.push(event),
+                FilteredEvent::Unmatched => {}
+                FilteredEvent::NoMemory => {
                     found.end = event.offset;
                     break;
                 }
@@ -117,7 +117,7 @@ impl BacklogReader<'_> {
         bytes_max: usize,
     ) -> (Vec<ScannedKey>, Option<ReadError>) {
         let mut sweep = KeySweep::new(scans, end, bytes_max, self.chunk_bytes);
-        let (mut last_error, mut refused) = (None, None);
+        let (mut last_error, mut denied) = (None, None);
         while let Some(SweepRead { from, bytes }) = sweep.next_read() {
             match self.partition.read(from, self.accounts(), bytes).await {
                 Ok(chunk) => {
@@ -126,12 +126,12 @@ impl BacklogReader<'_> {
                         if !sweep.wants(event.header.key, event.offset) {
                             continue;
                         }
-                        match self.look_at(&event) {
-                            Seen::Buffered(event) => sweep.take(event),
-                            Seen::Unmatched => {}
-                            Seen::NoMemory => {
+                        match self.apply_filter(&event) {
+                            FilteredEvent::Buffered(event) => sweep.take(event),
+                            FilteredEvent::Unmatched => {}
+                            FilteredEvent::NoMemory => {
                                 sweep.stop_before(event.offset);
-                                refused = Some(event.offset);
+                                denied = Some(event.offset);
                             }
                         }
                     }
@@ -144,7 +144,7 @@ impl BacklogReader<'_> {
             }
         }
         let mut scanned = sweep.finish();
-        if let Some(offset) = refused.filter(|_| scanned.iter().all(|key| key.events.is_empty())) {
+        if let Some(offset) = denied.filter(|_| scanned.iter().all(|key| key.events.is_empty())) {
             match self.single_event(offset).await {
                 Ok(event) => add_single_event(&mut scanned, event),
                 Err(error) => last_error = Some(error),
@@ -161,10 +161,10 @@ impl BacklogReader<'_> {
         let account = self.accounts();
         let chunk = self.partition.read(offset, account, SINGLE_EVENT_BYTES).await?;
         let mut events = events_of(&chunk, self.filters);
-        let seen = events.find(|event| event.offset == offset).map(|event| self.look_at(&event));
+        let seen = events.find(|event| event.offset == offset).map(|event| self.apply_filter(&event));
         Ok(match seen {
-            Some(Seen::Buffered(event)) => Some(event),
-            Some(Seen::Unmatched | Seen::NoMemory) | None => None,
+            Some(FilteredEvent::Buffered(event)) => Some(event),
+            Some(FilteredEvent::Unmatched | FilteredEvent::NoMemory) | None => None,
         })
     }
 
@@ -175,10 +175,10 @@ impl BacklogReader<'_> {
         if self.memory.is_short() {
             return left;
         }
-        match self.look_at(event) {
-            Seen::Buffered(event) => Reloaded::Loaded(event),
-            Seen::Unmatched => Reloaded::Unmatched,
-            Seen::NoMemory => left,
+        match self.apply_filter(event) {
+            FilteredEvent::Buffered(event) => Reloaded::Loaded(event),
+            FilteredEvent::Unmatched => Reloaded::Unmatched,
+            FilteredEvent::NoMemory => left,
         }
     }
 
@@ -190,12 +190,14 @@ impl BacklogReader<'_> {
         }
     }
 
-    fn look_at(&mut self, event: &StoredEvent) -> Seen {
-        let Ok(event_type) = Event::type_of(&event.bytes) else { return Seen::Unmatched };
-        let Some(pin) = self.filters.at(event.offset).match_type(event_type) else { return Seen::Unmatched };
-        let Some(bytes) = self.memory.try_copy(&event.bytes) else { return Seen::NoMemory };
+    fn apply_filter(&mut self, event: &StoredEvent) -> FilteredEvent {
+        let Ok(event_type) = Event::type_of(&event.bytes) else { return FilteredEvent::Unmatched };
+        let Some(pin) = self.filters.at(event.offset).match_type(event_type) else {
+            return FilteredEvent::Unmatched;
+        };
+        let Some(bytes) = self.memory.try_copy(&event.bytes) else { return FilteredEvent::NoMemory };
         let StoredEvent { offset, append_time, header, .. } = *event;
-        Seen::Buffered(BufferedEvent {
+        FilteredEvent::Buffered(BufferedEvent {
             offset,
             key: header.key,
             append_time,

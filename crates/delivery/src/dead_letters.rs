@@ -1,11 +1,11 @@
-//! The `dead-letters` stream, which stores undeliverable events and the reason each one failed.
+//! The `dead-dead_letters` stream, which stores undeliverable events and the reason each one failed.
 
 mod page;
 mod record;
 mod stream;
 
 pub(crate) use self::{
-    page::{LetterPage, StoredLetter},
+    page::{StoredDeadLetter, StoredDeadLetterPage},
     record::DeadLetterRecord,
 };
 pub use self::{

@@ -113,7 +113,9 @@ fn judge(history: &History, outcome: &Outcome, policy: &RetryPolicy) -> Verdict 
         Outcome::Delivered { .. } => Verdict::Deliver,
         Outcome::Withheld => Verdict::Withhold,
         Outcome::Throttled { after, .. } => Verdict::Throttle { after: *after },
-        Outcome::Rejected { why } if why.is_unfit_event() || is_confirmed(history, policy) => Verdict::Reject,
+        Outcome::Rejected { why } if why.is_unsendable_event() || is_confirmed(history, policy) => {
+            Verdict::Reject
+        }
         Outcome::Rejected { .. } => {
             let mut streak = history.streak;
             streak.add_rejection(history.source, history.now_ms);

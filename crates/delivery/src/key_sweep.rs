@@ -35,7 +35,7 @@ pub(crate) struct KeySweep {
     /// Bytes that may still be read.
     reads_left: u64,
     /// The remaining byte budget for collected events.
-    room: usize,
+    bytes_left: usize,
 }
 
 struct SweptKey {
@@ -78,7 +78,7 @@ impl KeySweep {
             chunk_end: Offset::ZERO,
             chunk_bytes,
             reads_left: CHUNKS_MAX * chunk_bytes,
-            room: bytes_max.max(1),
+            bytes_left: bytes_max.max(1),
         }
     }
 
@@ -88,7 +88,7 @@ impl KeySweep {
             self.position = self.keys.get(self.next)?.range.start;
             self.activate_next();
         }
-        if self.room == 0 || self.reads_left == 0 {
+        if self.bytes_left == 0 || self.reads_left == 0 {
             return None;
         }
         let reads_on = self.active.iter().any(|&index| self.keys[index].reads_on());
@@ -114,7 +114,7 @@ impl KeySweep {
 
     /// Returns true if the key's event at `offset` should be passed to [`Self::take`].
     pub(crate) fn wants(&self, key: KeyHash, offset: Offset) -> bool {
-        self.room > 0 && self.by_key.get(&key).is_some_and(|&index| self.keys[index].wants(offset))
+        self.bytes_left > 0 && self.by_key.get(&key).is_some_and(|&index| self.keys[index].wants(offset))
     }
 
     /// Collects a matching event for which [`Self::wants`] returned true.
@@ -130,8 +130,8 @@ impl KeySweep {
         }
         key.bytes += size_bytes;
         events.push(event);
-        self.room = self.room.saturating_sub(size_bytes.max(1));
-        if self.room == 0 {
+        self.bytes_left = self.bytes_left.saturating_sub(size_bytes.max(1));
+        if self.bytes_left == 0 {
             // Nothing after this event has been examined.
             self.chunk_end = offset.plus(1);
         }
@@ -139,7 +139,7 @@ impl KeySweep {
 
     /// Ends the pass before `offset`, because there is no memory for that event.
     pub(crate) fn stop_before(&mut self, offset: Offset) {
-        self.room = 0;
+        self.bytes_left = 0;
         self.chunk_end = offset;
     }
 

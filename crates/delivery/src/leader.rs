@@ -137,7 +137,7 @@ impl PartitionLeader {
         for (attachment, _) in &state.attachments {
             leader.add_subscription(attachment)?;
         }
-        leader.take_catalog();
+        leader.apply_catalog();
         restored_times::spawn(&leader.context);
         Ok(leader)
     }
@@ -195,7 +195,7 @@ impl PartitionLeader {
                     }
                 }
                 changed = self.catalog.changed() => match changed {
-                    Ok(()) => self.take_catalog(),
+                    Ok(()) => self.apply_catalog(),
                     Err(_catalog_stopped) => return Exit::Failed,
                 },
                 changed = self.positions.changed() => if changed.is_err() {
@@ -237,7 +237,7 @@ impl PartitionLeader {
         self.pipeline.caught_up &= changes;
         let due = self.advance_is_due();
         let ready = changes && self.read.is_none();
-        let owed = ready && self.owes_progress();
+        let owed = ready && self.must_replicate_progress();
         if ready && !owed {
             self.begin_reconciling();
         } else if due || owed {
@@ -395,7 +395,7 @@ mod tests {
         let (applied, is_applied) = oneshot::channel();
         let mut commands = ProposalPipeline::new(Offset::ZERO);
         commands.running = Some(Box::pin(async move {
-            is_applied.await.expect("the test says when it is applied");
+            is_applied.await.expect("the test controls when it is applied");
             Finished::Trimmed(Ok(Offset::ZERO))
         }));
         (commands, applied)

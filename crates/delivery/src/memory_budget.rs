@@ -56,11 +56,11 @@ pub(crate) struct ReadMemory {
     /// Whether to read one event even if memory is short, because no event of this kind is in memory.
     pub(crate) takes_single_event: bool,
     /// The size of the first event that did not fit.
-    refused_bytes: Option<usize>,
+    denied_bytes: Option<usize>,
 }
 
 /// Capacity for one subscription's parked keys in one partition.
-pub(crate) struct ParkedKeyRoom(FairPermit<AccountId>);
+pub(crate) struct ParkedKeyReservation(FairPermit<AccountId>);
 
 /// Bytes together with their memory permit.
 struct HeldBytes {
@@ -121,8 +121,8 @@ impl AccountMemory {
         self.budget.0.requests.acquire_many(self.account, self.counted(size_bytes)).await
     }
 
-    pub(crate) fn parked_key_room(&self) -> ParkedKeyRoom {
-        ParkedKeyRoom(self.budget.0.parked_keys.empty_permit(self.account))
+    pub(crate) fn parked_key_reservation(&self) -> ParkedKeyReservation {
+        ParkedKeyReservation(self.budget.0.parked_keys.empty_permit(self.account))
     }
 
     fn counted(&self, size_bytes: usize) -> usize {
@@ -130,9 +130,9 @@ impl AccountMemory {
     }
 }
 
-impl ParkedKeyRoom {
+impl ParkedKeyReservation {
     /// Adjusts the reservation to `keys` and returns true if another key fits.
-    pub(crate) fn follow(&mut self, keys: usize) -> bool {
+    pub(crate) fn resize(&mut self, keys: usize) -> bool {
         let Self(permit) = self;
         let (held, wanted) = (permit.amount(), if keys == 0 { 0 } else { keys + PARKED_KEYS_AHEAD });
         if held > wanted + PARKED_KEYS_AHEAD || keys == 0 && held > 0 {
@@ -147,7 +147,7 @@ impl ParkedKeyRoom {
 
 impl ReadMemory {
     pub(crate) fn new(account: AccountMemory, granted: Option<MemoryPermit>) -> Self {
-        Self { account, granted, takes_single_event: false, refused_bytes: None }
+        Self { account, granted, takes_single_event: false, denied_bytes: None }
     }
 
     /// Copies the bytes and charges them to the budget. Returns `None` if they do not fit, in which case the read must
@@ -158,19 +158,19 @@ impl ReadMemory {
         let (budget, owner) = (&self.account.budget.0, self.account.account);
         let permit = permit.or_else(|| budget.events.try_acquire(owner, size_bytes));
         if permit.is_none() {
-            self.refused_bytes.get_or_insert(size_bytes);
+            self.denied_bytes.get_or_insert(size_bytes);
         }
         permit.map(|permit| held(Bytes::copy_from_slice(bytes), permit))
     }
 
     /// Returns true if an event did not fit.
     pub(crate) fn is_short(&self) -> bool {
-        self.refused_bytes.is_some()
+        self.denied_bytes.is_some()
     }
 
     /// Waits for memory for the first event that did not fit, if this read must return at least one event.
     pub(crate) async fn wait_for_single_event(&mut self) -> bool {
-        let Some(size_bytes) = self.refused_bytes.filter(|_| self.takes_single_event) else { return false };
+        let Some(size_bytes) = self.denied_bytes.filter(|_| self.takes_single_event) else { return false };
         let (budget, owner) = (&self.account.budget.0, self.account.account);
         self.granted = Some(budget.single_events.acquire_many(owner, size_bytes).await);
         true

@@ -6,9 +6,9 @@
 //! healthy sink.
 
 mod filter;
-mod letter;
 mod page;
 mod runner;
+mod sender;
 
 use fanfare_cluster::RouteError;
 use fanfare_model::{RedriveId, SubscriptionId};

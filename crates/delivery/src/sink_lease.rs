@@ -74,7 +74,7 @@ impl LeaseHolder {
                         && let Some(granted) = granted.take()
                     {
                         // If the caller is gone, it has already released the lease.
-                        let _is_heard = granted.send(());
+                        let _is_received = granted.send(());
                     }
                     sleep_until(next).await;
                 }
@@ -105,10 +105,10 @@ pub(crate) async fn grant(catalog: &Catalog, sinks: &SinkPool, partition: &Parti
             request = leases.next_request() => request,
         };
         let Some(request) = request else { return };
-        let (key, has_room) = ((request.holder(), request.lease), renewals.len() < LEASES_MAX);
+        let (key, has_capacity) = ((request.holder(), request.lease), renewals.len() < LEASES_MAX);
         let renewal = match (request.method, renewals.entry(key)) {
             (LeaseMethod::Acquire, Entry::Occupied(known)) => known.into_mut(),
-            (LeaseMethod::Acquire, Entry::Vacant(new)) if has_room => {
+            (LeaseMethod::Acquire, Entry::Vacant(new)) if has_capacity => {
                 // The holder retries until the sink appears in this node's catalog.
                 let SinkLease { account, sink, .. } = request.lease;
                 let view = catalog.view();
@@ -138,15 +138,15 @@ pub(crate) async fn grant(catalog: &Catalog, sinks: &SinkPool, partition: &Parti
 async fn keep(sink: &OpenSink, mut requests: mpsc::Receiver<LeaseRequest>) -> Option<Infallible> {
     let mut newest = requests.recv().await?;
     let mut turn = pin!(async {
-        let place = sink.limiter.enter().await;
-        sink.limiter.pace().await;
-        place
+        let permit = sink.limiter.enter().await;
+        sink.limiter.wait_for_rate_limit().await;
+        permit
     });
-    let _place = loop {
+    let _permit = loop {
         tokio::select! {
             biased;
             request = timeout(TERM, requests.recv()) => newest = request.ok()??,
-            place = &mut turn => break place,
+            permit = &mut turn => break permit,
         }
     };
     loop {

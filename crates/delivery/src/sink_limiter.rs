@@ -11,7 +11,7 @@ use tokio::{
 
 /// The burst size is the per-second rate divided by this. Timers have millisecond resolution, so high rates are
 /// unreachable without bursts.
-const BURST_PART: u32 = 10;
+const BURST_DIVISOR: u32 = 10;
 
 /// The limits shared by all of a sink's subscriptions and partitions. Sink revisions share each counter unless its
 /// limit changes. In that case, requests already in flight do not count against the new limit.
@@ -43,7 +43,7 @@ impl SinkLimiter {
         let rate = settings.requests_per_second_max.map(|per_second| match earlier {
             Some(earlier) if earlier.per_second == per_second => earlier.clone(),
             Some(_) | None => {
-                let tokens = Mutex::new(TokenBucket::new(per_second, per_second.div_ceil(BURST_PART)));
+                let tokens = Mutex::new(TokenBucket::new(per_second, per_second.div_ceil(BURST_DIVISOR)));
                 Arc::new(Rate { per_second, started: Instant::now(), tokens })
             }
         });
@@ -71,7 +71,7 @@ impl SinkLimiter {
     }
 
     /// Waits until the rate limit allows a request, and consumes a token. Cancel safe.
-    pub(crate) async fn pace(&self) {
+    pub(crate) async fn wait_for_rate_limit(&self) {
         let Some(rate) = &self.rate else { return };
         let mut tokens = rate.tokens.lock().await;
         let next = rate.started + tokens.next_at();
@@ -96,19 +96,19 @@ mod tests {
         SinkLimiter::new(&settings, 8, earlier)
     }
 
-    async fn paced_ms(limiter: &SinkLimiter, requests: usize) -> u128 {
+    async fn rate_limited_ms(limiter: &SinkLimiter, requests: usize) -> u128 {
         let started = Instant::now();
         for _ in 0..requests {
-            limiter.pace().await;
+            limiter.wait_for_rate_limit().await;
         }
         started.elapsed().as_millis()
     }
 
     #[tokio::test(start_paused = true)]
     async fn rate_is_reached_but_not_exceeded() {
-        assert_eq!(paced_ms(&limiter(1, 4, None), 5).await, 1_000);
+        assert_eq!(rate_limited_ms(&limiter(1, 4, None), 5).await, 1_000);
         assert_eq!(
-            paced_ms(&limiter(1, 10_000, None), 11_000).await,
+            rate_limited_ms(&limiter(1, 10_000, None), 11_000).await,
             1_000,
             "a tenth of the rate is available as a burst"
         );
@@ -118,11 +118,11 @@ mod tests {
     async fn new_revision_keeps_counters_unless_the_limit_changes() {
         let first = limiter(1, 1, None);
         let _running = first.enter().await;
-        first.pace().await;
+        first.wait_for_rate_limit().await;
         let wider = limiter(100, 1, Some(&first));
-        assert_eq!((wider.concurrency_max, wider.running(), paced_ms(&wider, 1).await), (8, 0, 1_000));
+        assert_eq!((wider.concurrency_max, wider.running(), rate_limited_ms(&wider, 1).await), (8, 0, 1_000));
         let faster = limiter(1, 2, Some(&first));
         assert!(faster.try_enter().is_none());
-        assert_eq!(paced_ms(&faster, 1).await, 0);
+        assert_eq!(rate_limited_ms(&faster, 1).await, 0);
     }
 }

@@ -60,7 +60,7 @@ impl SinkAdmission {
     /// Waits for clearance. Returns `None` if the caller must retry with another leader.
     async fn turn(&self, sink: &OpenSink) -> Option<Turn> {
         let here = async {
-            sink.limiter.pace().await;
+            sink.limiter.wait_for_rate_limit().await;
             Some(Turn(None))
         };
         let Some(partition) = self.counting_partition(sink) else { return here.await };

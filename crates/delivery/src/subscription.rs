@@ -34,12 +34,12 @@ use self::{
 use crate::{
     filter::{AttachedFilters, FilterHistory},
     judgement::CircuitBreaker,
-    memory_budget::{AccountMemory, ParkedKeyRoom},
+    memory_budget::{AccountMemory, ParkedKeyReservation},
     sink_pool::OpenSink,
 };
 
 /// The number of lookups of earlier dead letters allowed per window slot and per parked key.
-const LETTER_LOOKS: usize = 3;
+const DEAD_LETTER_LOOKUPS: usize = 3;
 
 pub(crate) struct Subscription {
     pub(crate) id: SubscriptionId,
@@ -58,18 +58,18 @@ pub(crate) struct Locked {
     /// `None` while the subscription is not in the catalog.
     pub(crate) sink: Option<Arc<OpenSink>>,
     pub(crate) worker_runs: bool,
-    parked_key_room: ParkedKeyRoom,
+    parked_key_reservation: ParkedKeyReservation,
     /// The remaining number of dead letter lookups.
-    letter_looks: u32,
+    dead_letter_lookups: u32,
     /// Boxed because it is almost always empty.
-    uncertain_letters: Option<Box<UncertainLetters>>,
+    uncertain_dead_letters: Option<Box<UncertainDeadLetters>>,
     /// Whether the subscription is in the leader's progress queue.
     pub(crate) progress_queued: bool,
 }
 
 /// Events whose dead letters may have been written.
 #[derive(Default)]
-struct UncertainLetters(BTreeSet<Offset>);
+struct UncertainDeadLetters(BTreeSet<Offset>);
 
 impl Subscription {
     pub(crate) fn new(
@@ -79,16 +79,17 @@ impl Subscription {
         machine: SubscriptionState,
         attached_filters: AttachedFilters,
     ) -> Arc<Self> {
-        let letter_looks = LETTER_LOOKS * (machine.options.window_events + machine.parked_keys());
+        let dead_letter_lookups =
+            DEAD_LETTER_LOOKUPS * (machine.options.window_events + machine.parked_keys());
         let mut locked = Locked {
             machine: MachineSlot::Awake(Box::new(machine)),
             attached_filters,
             filters: None,
             sink: None,
             worker_runs: false,
-            parked_key_room: memory.parked_key_room(),
-            letter_looks: u32::try_from(letter_looks).unwrap_or(u32::MAX),
-            uncertain_letters: None,
+            parked_key_reservation: memory.parked_key_reservation(),
+            dead_letter_lookups: u32::try_from(dead_letter_lookups).unwrap_or(u32::MAX),
+            uncertain_dead_letters: None,
             progress_queued: false,
         };
         locked.rest();
@@ -101,20 +102,20 @@ impl Subscription {
     /// An earlier leader can have unreplicated dead letters only for events in its window, including those admitted
     /// since its last advance, and for the first event of each parked key. Limiting the lookups accordingly avoids
     /// checking a large backlog or the same event repeatedly.
-    pub(crate) fn take_letter_look(&self) -> bool {
-        let looks = &mut self.lock().letter_looks;
-        std::mem::replace(looks, looks.saturating_sub(1)) > 0
+    pub(crate) fn take_dead_letter_lookup(&self) -> bool {
+        let lookups = &mut self.lock().dead_letter_lookups;
+        std::mem::replace(lookups, lookups.saturating_sub(1)) > 0
     }
 
     /// Records that a dead letter write for the event had an unknown outcome.
-    pub(crate) fn add_uncertain_letter(&self, offset: Offset) {
-        self.lock().uncertain_letters.get_or_insert_default().0.insert(offset);
+    pub(crate) fn add_uncertain_dead_letter(&self, offset: Offset) {
+        self.lock().uncertain_dead_letters.get_or_insert_default().0.insert(offset);
     }
 
     /// Returns true, once, if the event's dead letter may have been written. The caller must look it up, because the
     /// stream may no longer deduplicate a retry.
-    pub(crate) fn take_uncertain_letter(&self, offset: Offset) -> bool {
-        self.lock().uncertain_letters.as_mut().is_some_and(|letters| letters.0.remove(&offset))
+    pub(crate) fn take_uncertain_dead_letter(&self, offset: Offset) -> bool {
+        self.lock().uncertain_dead_letters.as_mut().is_some_and(|offsets| offsets.0.remove(&offset))
     }
 
     /// Checks that `epoch` can replace this subscription's epoch.
@@ -189,7 +190,7 @@ impl Locked {
         let mut inputs = Inputs { now_ms, fan_out_offset, random, breaker, retry };
         let result = change(machine, &mut inputs, actions);
         let parked_keys = &mut machine.parked_keys;
-        parked_keys.is_full = !self.parked_key_room.follow(parked_keys.len());
+        parked_keys.is_full = !self.parked_key_reservation.resize(parked_keys.len());
         result
     }
 }

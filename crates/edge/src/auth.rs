@@ -57,7 +57,7 @@ impl Gate {
     /// If the key is missing or invalid, its role lacks the method's permission, the account exceeds its change limits,
     /// or the node cannot confirm that its keys are up to date.
     pub(crate) async fn admit(&self, path: &str, headers: &http::HeaderMap) -> Result<Admission, Problem> {
-        let permission = permission::of_method(path);
+        let permission = permission::for_method(path);
         // A change made through another node may not have arrived yet. Publishing tolerates that for a short time, as
         // long as this node already has the key.
         let is_fast_path = permission == Some(Permission::PublishEvents) && self.authenticator.is_recent();

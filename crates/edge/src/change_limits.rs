@@ -15,7 +15,7 @@ use crate::problem::{Detail, Problem};
 /// The suggested retry delay when too many changes are in progress.
 const RUNNING_RETRY: Duration = Duration::from_millis(100);
 /// Once this many accounts are tracked, idle ones are evicted before another is added.
-const ACCOUNTS_KEPT: usize = 1024;
+const TRACKED_ACCOUNTS_MAX: usize = 1024;
 
 /// The limits on one account's changes. Each value is at least 1.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +63,7 @@ impl ChangeLimiter {
     fn admit(&self, account: AccountId, now: Duration) -> Result<RunningChange, Problem> {
         let ChangeLimits { per_second, burst, running_max } = self.limits;
         let mut accounts = self.accounts.lock();
-        if accounts.len() >= ACCOUNTS_KEPT && !accounts.contains_key(&account) {
+        if accounts.len() >= TRACKED_ACCOUNTS_MAX && !accounts.contains_key(&account) {
             accounts.retain(|_, recent| recent.running > 0 || !recent.bucket.is_full(now));
         }
         let recent = accounts
@@ -140,8 +140,8 @@ mod tests {
             id[..8].copy_from_slice(&number.to_le_bytes());
             AccountId::from_bytes(id)
         };
-        (0..ACCOUNTS_KEPT).for_each(|number| drop(limiter.admit(of(number), now)));
-        assert!(limiter.admit(of(ACCOUNTS_KEPT), now + Duration::from_secs(1)).is_ok());
+        (0..TRACKED_ACCOUNTS_MAX).for_each(|number| drop(limiter.admit(of(number), now)));
+        assert!(limiter.admit(of(TRACKED_ACCOUNTS_MAX), now + Duration::from_secs(1)).is_ok());
         assert_eq!(limiter.accounts.lock().len(), 1);
     }
 }

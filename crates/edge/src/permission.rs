@@ -9,7 +9,7 @@ use fanfare_proto::v1::Permission;
 const ROLES: [Role; 4] = [Role::Operator, Role::Admin, Role::Publisher, Role::Reader];
 
 /// Returns the permission that the gRPC method at `path` requires, or `None` if there is no such method.
-pub(crate) fn of_method(path: &str) -> Option<Permission> {
+pub(crate) fn for_method(path: &str) -> Option<Permission> {
     static METHODS: LazyLock<HashMap<String, Permission>> = LazyLock::new(|| {
         fanfare_api::methods().map(|method| (method.grpc_path(), method.permission())).collect()
     });
@@ -38,10 +38,14 @@ pub(crate) fn is_change(permission: Permission) -> bool {
     }
 }
 
-/// Returns the roles that have `permission` as a phrase, such as "operator or admin".
+/// Returns the roles that have `permission` as a phrase, such as "operator, admin or reader".
 pub(crate) fn roles_with(permission: Permission) -> String {
     let roles = ROLES.into_iter().filter(|role| allows(*role, permission));
-    roles.map(Role::name).collect::<Vec<_>>().join(" or ")
+    let names: Vec<_> = roles.map(Role::name).collect();
+    match names.split_last() {
+        Some((last, rest)) if !rest.is_empty() => format!("{} or {last}", rest.join(", ")),
+        _ => names.concat(),
+    }
 }
 
 #[cfg(test)]
@@ -57,8 +61,8 @@ mod tests {
                 ["Get", "List", "Read", "Publish"].iter().any(|verb| name.starts_with(verb));
             assert_eq!(is_change(permission), !is_read_or_publish, "{name}");
         }
-        assert_eq!(of_method("/fanfare.v1.PublisherService/Publish"), Some(Permission::PublishEvents));
-        assert_eq!(of_method("/fanfare.v1.PublisherService/publish"), None, "paths are case-sensitive");
+        assert_eq!(for_method("/fanfare.v1.PublisherService/Publish"), Some(Permission::PublishEvents));
+        assert_eq!(for_method("/fanfare.v1.PublisherService/publish"), None, "paths are case-sensitive");
     }
 
     /// A caller that can create a key gains all of that key's permissions.

@@ -74,7 +74,7 @@ impl Services {
         let Self { ingest, reader, control, cluster, change_limits, public_url, readiness } = self;
         let gate = Gate::new(control.authenticator(), ChangeLimiter::new(change_limits));
         let services = grpc::services(ingest.clone(), reader.clone(), control.clone(), cluster);
-        let base_url = public_url.map_or(BaseUrl::OfRequest { is_encrypted }, BaseUrl::Configured);
+        let base_url = public_url.map_or(BaseUrl::FromRequest { is_encrypted }, BaseUrl::Configured);
         let router = grpc::router(services.clone(), gate.clone(), readiness)?
             .merge(json_api::router(services, gate.clone()))
             .merge(cloud_events::router(EventGateway {

@@ -38,7 +38,7 @@ impl MajorityClock {
     }
 
     /// Records the current wall-clock time of `node`, replacing its previous report.
-    pub fn hear(&self, node: u64, unix_ms: u64) {
+    pub fn record_peer_time(&self, node: u64, unix_ms: u64) {
         let (at, own_ms) = (self.own.monotonic(), self.own.unix_ms());
         let mut peers = self.peers.lock();
         let agreed = |peer: &PeerTime| self.own.unix_ms().abs_diff(peer.now(at)) <= AGREED_MS_MAX;
@@ -116,7 +116,7 @@ mod tests {
         simulation.clock().jump_ms(own_off_ms);
         let clock = MajorityClock::new(simulation.clock());
         for (node, off_ms) in (2..).zip(peers_off_ms) {
-            clock.hear(node, right_ms.saturating_add_signed(*off_ms));
+            clock.record_peer_time(node, right_ms.saturating_add_signed(*off_ms));
         }
         signed_difference(clock.unix_ms(), right_ms)
     }
@@ -143,8 +143,8 @@ mod tests {
         let simulation = Simulation::new(1);
         let clock = MajorityClock::new(simulation.clock());
         let start_ms = clock.unix_ms();
-        clock.hear(2, start_ms);
-        clock.hear(3, start_ms);
+        clock.record_peer_time(2, start_ms);
+        clock.record_peer_time(3, start_ms);
         advance(Duration::from_secs(600)).await;
         simulation.clock().jump_ms(5 * HOUR_MS);
         assert_eq!(clock.unix_ms(), start_ms + 600_000);

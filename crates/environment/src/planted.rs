@@ -78,7 +78,7 @@ bugs! {
     /// A new leader skips one event when it resumes delivery.
     ResumeSkipsOne,
     /// A new leader does not check for dead letters that an earlier leader wrote.
-    LetterForgotten,
+    DeadLetterForgotten,
 }
 
 #[cfg(feature = "planted-bugs")]

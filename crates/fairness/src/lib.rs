@@ -128,7 +128,7 @@ impl<O: Owner> FairLimiter<O> {
 
     fn release(&self, owner: O, amount: usize) {
         let mut state = self.0.lock();
-        state.give_back(owner, amount);
+        state.release(owner, amount);
         let granted = state.grant();
         drop(state);
         for Grant { owner, waiter } in granted {
@@ -153,7 +153,7 @@ impl<O: Owner> OwnerTable<O> {
         self.owners.entry(owner).or_insert_with(|| Holding { held: 0, waiting: VecDeque::new() })
     }
 
-    fn give_back(&mut self, owner: O, amount: usize) {
+    fn release(&mut self, owner: O, amount: usize) {
         let holding = self.holding(owner);
         assert!(
             holding.held >= amount,
@@ -186,8 +186,8 @@ impl<O: Owner> OwnerTable<O> {
     /// Reserves capacity for waiters, round-robin by owner, until no more can be served.
     fn grant(&mut self) -> Vec<Grant<O>> {
         let mut granted = Vec::new();
-        let mut refused = 0;
-        while refused < self.turns.len()
+        let mut rejected = 0;
+        while rejected < self.turns.len()
             && self.used < self.limit
             && let Some(owner) = self.turns.pop_front()
         {
@@ -200,11 +200,11 @@ impl<O: Owner> OwnerTable<O> {
                 continue;
             };
             if !self.take(owner, amount) {
-                refused += 1;
+                rejected += 1;
                 self.turns.push_back(owner);
                 continue;
             }
-            refused = 0;
+            rejected = 0;
             let waiting = &mut self.holding(owner).waiting;
             granted.extend(waiting.pop_front().map(|waiter| Grant { owner, waiter }));
             if !waiting.is_empty() {

@@ -15,7 +15,7 @@ fn greedy_owners_leave_room_for_the_next() {
     assert_eq!(first.len(), 32);
     let second = take_all(&limiter, 2);
     assert_eq!(second.len(), 16);
-    assert!(limiter.try_acquire(3, 1).is_some(), "an owner without anything gets one");
+    assert!(limiter.try_acquire(3, 1).is_some(), "an owner that holds nothing gets a permit");
     drop((first, second));
     assert_eq!((limiter.used(), take_all(&limiter, 4).len()), (0, 32));
     assert!(limiter.0.lock().owners.is_empty(), "owners that hold nothing are forgotten");
@@ -30,7 +30,7 @@ fn owner_never_gets_more_than_its_own_limit() {
 #[test]
 fn permit_grows_and_shrinks_within_the_share() {
     let limiter = FairLimiter::new(100, 100);
-    let mut permit = limiter.try_acquire(1, 0).expect("nothing is always free");
+    let mut permit = limiter.try_acquire(1, 0).expect("acquiring zero always succeeds");
     assert!(permit.try_grow(30) && permit.try_grow(35) && !permit.try_grow(10));
     permit.shrink(25);
     assert!(permit.try_grow(10));
@@ -49,7 +49,7 @@ async fn large_waiter_is_served_when_enough_is_free() {
     held.shrink(10);
     let mut granted = waiting.await;
     assert_eq!(limiter.used(), 60);
-    let part = granted.split(20).expect("it has 30");
+    let part = granted.split(20).expect("the owner holds 30");
     assert!(granted.split(11).is_none(), "10 are left");
     drop(granted);
     assert_eq!(limiter.used(), 50);

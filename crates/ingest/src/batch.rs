@@ -52,8 +52,8 @@ impl PublishBatch {
         self.slots.push(Slot::Routed { batch, position });
     }
 
-    pub(crate) fn refuse(&mut self, rejection: Rejection) {
-        self.slots.push(Slot::Refused(Box::new(rejection)));
+    pub(crate) fn reject(&mut self, rejection: Rejection) {
+        self.slots.push(Slot::Rejected(Box::new(rejection)));
     }
 
     /// Queues each record batch on its partition, preserving the producer's order.
@@ -62,7 +62,7 @@ impl PublishBatch {
         for (partition, builder) in self.batches {
             let (events, size_bytes, at) = (builder.len(), builder.size_bytes(), Instant::now());
             let pending = match directory.local(PartitionId::events(partition)) {
-                Ok(handle) => handle.append_in_order(order.of_partition(partition), builder.finish()),
+                Ok(handle) => handle.append_in_order(order.for_partition(partition), builder.finish()),
                 Err(not_here) => {
                     // The partition never received this batch, so later events have to be blocked here.
                     order.hold([partition]);

@@ -92,7 +92,7 @@ impl Ingest {
     ) -> Vec<PublishOutcome> {
         let expected = BatchSize { events: events.len(), bytes: events.clone().map(<[u8]>::len).sum() };
         let reject_all = |rejection: &Rejection| {
-            self.shared.metrics.refuse(rejection, expected.events);
+            self.shared.metrics.reject(rejection, expected.events);
             vec![Err(rejection.clone()); expected.events]
         };
         let _permit = match self.admit(expected.bytes) {
@@ -185,7 +185,7 @@ impl Ingest {
             let checked = match checked {
                 Ok(checked) => checked,
                 Err(rejection) => {
-                    batch.refuse(rejection);
+                    batch.reject(rejection);
                     continue;
                 }
             };
@@ -193,7 +193,7 @@ impl Ingest {
             if let Some(schema) = checked.schema {
                 if let Err(rejection) = self.validate_data(&checked, schema, &mut last_schema).await {
                     order.hold(rejection.is_retryable().then_some(partition));
-                    batch.refuse(rejection);
+                    batch.reject(rejection);
                     continue;
                 }
                 validated_bytes += event.len();
@@ -203,7 +203,7 @@ impl Ingest {
                 }
             }
             match order.is_held(partition) {
-                true => batch.refuse(Rejection::Behind),
+                true => batch.reject(Rejection::Behind),
                 false => batch.add(partition, event, &checked),
             }
         }

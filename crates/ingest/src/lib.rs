@@ -21,7 +21,7 @@ mod validation;
 mod read;
 
 pub use fanfare_catalog::Tenant;
-pub use fanfare_json_schema::{DataProblem, Violation};
+pub use fanfare_json_schema::{DataError, Violation};
 pub use fanfare_partition::{AppendError, ReadError, StoredEvent};
 
 pub use self::{

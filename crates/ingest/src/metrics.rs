@@ -19,11 +19,11 @@ pub struct PublishMetrics {
     committed: AtomicU64,
     duplicates: AtomicU64,
     /// The total size of the events that partitions accepted, including duplicates.
-    taken_bytes: AtomicU64,
+    accepted_bytes: AtomicU64,
     /// The time from appending a record batch to its commit or rejection.
     pub commits: Histogram,
     /// Rejection counts, keyed by reason.
-    refused: Mutex<BTreeMap<&'static str, u64>>,
+    rejected: Mutex<BTreeMap<&'static str, u64>>,
 }
 
 impl PublishMetrics {
@@ -40,23 +40,23 @@ impl PublishMetrics {
 
     /// Returns the total size of committed events, including duplicates.
     #[must_use]
-    pub fn taken_bytes(&self) -> u64 {
-        self.taken_bytes.load(Ordering::Relaxed)
+    pub fn accepted_bytes(&self) -> u64 {
+        self.accepted_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the number of rejected events by reason. Events with an unknown outcome count as rejected.
     #[must_use]
-    pub fn refused(&self) -> BTreeMap<&'static str, u64> {
-        self.refused.lock().clone()
+    pub fn rejected(&self) -> BTreeMap<&'static str, u64> {
+        self.rejected.lock().clone()
     }
 
-    pub(crate) fn refuse(&self, rejection: &Rejection, events: usize) {
-        *self.refused.lock().entry(rejection.name()).or_default() += events as u64;
+    pub(crate) fn reject(&self, rejection: &Rejection, events: usize) {
+        *self.rejected.lock().entry(rejection.name()).or_default() += events as u64;
     }
 
     pub(crate) fn record(&self, outcome: &BatchOutcome) {
         for rejection in outcome.rejected_before_append() {
-            self.refuse(rejection, 1);
+            self.reject(rejection, 1);
         }
         for PartitionOutcome { events, size_bytes, waited, appended, .. } in outcome.partitions() {
             self.commits.record(*waited);
@@ -65,15 +65,15 @@ impl PublishMetrics {
                     let (duplicates, conflicts) = (appended.duplicates.len(), appended.conflicts.len());
                     let committed = events - duplicates - conflicts;
                     self.committed.fetch_add(committed as u64, Ordering::Relaxed);
-                    self.taken_bytes.fetch_add(*size_bytes as u64, Ordering::Relaxed);
+                    self.accepted_bytes.fetch_add(*size_bytes as u64, Ordering::Relaxed);
                     if duplicates > 0 {
                         self.duplicates.fetch_add(duplicates as u64, Ordering::Relaxed);
                     }
                     if conflicts > 0 {
-                        *self.refused.lock().entry(Rejection::CONFLICT).or_default() += conflicts as u64;
+                        *self.rejected.lock().entry(Rejection::CONFLICT).or_default() += conflicts as u64;
                     }
                 }
-                Err(error) => self.refuse(&error.clone().into(), *events),
+                Err(error) => self.reject(&error.clone().into(), *events),
             }
         }
     }

@@ -19,7 +19,7 @@ pub(crate) struct StreamOrder {
 impl StreamOrder {
     /// Returns the append order for one partition. Batches that were validated before the partition was blocked use it
     /// too, and the partition rejects them if they follow a failure.
-    pub(crate) fn of_partition(&mut self, partition: u16) -> &mut AppendOrder {
+    pub(crate) fn for_partition(&mut self, partition: u16) -> &mut AppendOrder {
         self.by_partition.entry(partition).or_default()
     }
 

@@ -24,7 +24,7 @@ pub(crate) enum Slot {
     /// The event is at index `position` in record batch number `batch`.
     Routed { batch: usize, position: u32 },
     /// Boxed because rejections are rare and several times larger than a route.
-    Refused(Box<Rejection>),
+    Rejected(Box<Rejection>),
 }
 
 /// The outcomes of all events in a batch.
@@ -52,7 +52,7 @@ impl BatchOutcome {
     /// Returns the rejections that happened before the events reached a partition.
     pub(crate) fn rejected_before_append(&self) -> impl Iterator<Item = &Rejection> {
         self.slots.iter().filter_map(|slot| match slot {
-            Slot::Refused(rejection) => Some(&**rejection),
+            Slot::Rejected(rejection) => Some(&**rejection),
             Slot::Routed { .. } => None,
         })
     }
@@ -81,7 +81,7 @@ impl BatchOutcome {
     /// Panics if `index` is out of bounds.
     pub fn event(&self, index: usize) -> PublishOutcome {
         match &self.slots[index] {
-            Slot::Refused(rejection) => Err(rejection.as_ref().clone()),
+            Slot::Rejected(rejection) => Err(rejection.as_ref().clone()),
             Slot::Routed { batch, position } => self.partitions[*batch].event(*position),
         }
     }

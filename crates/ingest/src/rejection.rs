@@ -1,6 +1,6 @@
 //! Publish errors. Each one indicates whether the producer should fix the event, retry or stop.
 
-use fanfare_json_schema::{DataProblem, SchemaProblem};
+use fanfare_json_schema::{DataError, SchemaError};
 use fanfare_model::Offset;
 use fanfare_partition::AppendError;
 
@@ -20,9 +20,9 @@ pub enum Rejection {
     #[error("{problem}")]
     Dataschema { problem: String },
     #[error("{problem} (schema {schema_id} version {version})")]
-    Data { schema_id: String, version: u32, problem: DataProblem },
+    Data { schema_id: String, version: u32, problem: DataError },
     #[error("schema {schema_id} version {version} cannot be used: {problem}; register a new version")]
-    Schema { schema_id: String, version: u32, problem: SchemaProblem },
+    Schema { schema_id: String, version: u32, problem: SchemaError },
     #[error(
         "another event with this source and id was committed at partition {partition} offset {offset}: \
          give each event a unique id"

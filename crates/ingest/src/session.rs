@@ -50,12 +50,12 @@ impl PublishSession {
 
     /// Rejects `count` events without parsing them. The first gets `rejection`, which must be retryable, and the rest get
     /// [`Rejection::Behind`]. Blocks all of the account's partitions, because the events' partitions are unknown.
-    pub fn refuse(&mut self, batch: &mut PublishBatch, count: usize, rejection: Rejection) {
+    pub fn reject(&mut self, batch: &mut PublishBatch, count: usize, rejection: Rejection) {
         debug_assert!(rejection.is_retryable(), "only retryable errors may block partitions");
         self.order.hold(batch.view().account.shard.partitions.iter().copied());
         let behind = (1..count).map(|_| Rejection::Behind);
-        let refusals = (count > 0).then_some(rejection).into_iter().chain(behind);
-        refusals.for_each(|rejection| batch.refuse(rejection));
+        let rejections = (count > 0).then_some(rejection).into_iter().chain(behind);
+        rejections.for_each(|rejection| batch.reject(rejection));
     }
 
     /// Queues the batch after the session's earlier batches. Use [`Ingest::outcome`] to wait for the commit.

@@ -19,7 +19,7 @@ const WITNESS_CHARS_MAX: usize = 400;
 /// A new schema version violates the compatibility rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncompatibleVersions {
-    pub refusing: RejectingVersion,
+    pub rejecting: RejectingVersion,
     /// A schema that describes the incompatible data, or `None` if compatibility could not be determined.
     pub data: Option<String>,
 }
@@ -35,9 +35,9 @@ impl IncompatibleVersions {
     /// Returns the error for two versions whose comparison under `rule` did not finish.
     #[must_use]
     pub fn undecided(rule: Compatibility) -> Self {
-        let refusing =
+        let rejecting =
             if rule == Compatibility::Forward { RejectingVersion::Latest } else { RejectingVersion::New };
-        Self { refusing, data: None }
+        Self { rejecting, data: None }
     }
 }
 
@@ -54,31 +54,31 @@ pub fn check_compatibility(rule: Compatibility, old: &str, new: &str) -> Result<
         Compatibility::Full => (true, true),
         Compatibility::None => (false, false),
     };
-    let refused = |by: &str, of: &str, refusing| match rejected_data(by, of) {
+    let check = |by: &str, of: &str, rejecting| match rejected_data(by, of) {
         RejectedData::Nothing => Ok(()),
-        RejectedData::Data(schema) => Err(IncompatibleVersions { refusing, data: Some(schema) }),
-        RejectedData::Unknown => Err(IncompatibleVersions { refusing, data: None }),
+        RejectedData::Data(schema) => Err(IncompatibleVersions { rejecting, data: Some(schema) }),
+        RejectedData::Unknown => Err(IncompatibleVersions { rejecting, data: None }),
     };
     if backward {
-        refused(new, old, RejectingVersion::New)?;
+        check(new, old, RejectingVersion::New)?;
     }
     if forward {
-        refused(old, new, RejectingVersion::Latest)?;
+        check(old, new, RejectingVersion::Latest)?;
     }
     Ok(())
 }
 
 impl fmt::Display for IncompatibleVersions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (refusing, allowing) = match self.refusing {
+        let (rejecting, allowing) = match self.rejecting {
             RejectingVersion::New => ("the new version", "the latest one"),
             RejectingVersion::Latest => ("the latest version", "the new one"),
         };
         match &self.data {
             Some(data) => {
-                write!(f, "{refusing} rejects data that {allowing} allows, namely data matching {data}")
+                write!(f, "{rejecting} rejects data that {allowing} allows, namely data matching {data}")
             }
-            None => write!(f, "cannot determine whether {refusing} rejects data that {allowing} allows"),
+            None => write!(f, "cannot determine whether {rejecting} rejects data that {allowing} allows"),
         }
     }
 }
@@ -103,10 +103,10 @@ fn rejected_data(by: &str, of: &str) -> RejectedData {
     if matches!(reader.covers(&writer), Ok(Containment::Yes)) {
         return RejectedData::Nothing;
     }
-    let Ok(refused) = writer.subtract(&reader) else { return RejectedData::Unknown };
-    match refused.satisfiability() {
+    let Ok(rejected) = writer.subtract(&reader) else { return RejectedData::Unknown };
+    match rejected.satisfiability() {
         Satisfiability::No => RejectedData::Nothing,
-        Satisfiability::Yes => RejectedData::Data(shown(refused.to_json_schema())),
+        Satisfiability::Yes => RejectedData::Data(shown(rejected.to_json_schema())),
         Satisfiability::Unknown => RejectedData::Unknown,
     }
 }
@@ -194,8 +194,13 @@ mod tests {
             ("remove an optional property", both(&["id"]), one(), (true, true)),
             ("add a required property", one(), both(&["id", "total"]), (false, true)),
             ("make a required property optional", both(&["id", "total"]), both(&["id"]), (true, false)),
-            ("the same in an array", nested(one()), nested(both(&["id"])), (true, true)),
-            ("a required one in an array", nested(one()), nested(both(&["id", "total"])), (false, true)),
+            ("add an optional property to an array item", nested(one()), nested(both(&["id"])), (true, true)),
+            (
+                "add a required property to an array item",
+                nested(one()),
+                nested(both(&["id", "total"])),
+                (false, true),
+            ),
             ("add an enum value", listed(&["a"]), listed(&["a", "b"]), (true, false)),
             (
                 "a shorter text",
@@ -230,11 +235,11 @@ mod tests {
     fn error_shows_the_incompatible_data() {
         let old = order(json!({ "id": { "type": "string" } }), &["id"]).to_string();
         let new = order(json!({ "id": { "type": "string", "maxLength": 8 } }), &["id"]).to_string();
-        let refused = check_compatibility(Compatibility::Backward, &old, &new).unwrap_err();
-        assert!(refused.to_string().contains(r#""minLength":9"#), "{refused}");
+        let rejected = check_compatibility(Compatibility::Backward, &old, &new).unwrap_err();
+        assert!(rejected.to_string().contains(r#""minLength":9"#), "{rejected}");
         assert!(
-            refused.to_string().starts_with("the new version rejects data that the latest one allows"),
-            "{refused}"
+            rejected.to_string().starts_with("the new version rejects data that the latest one allows"),
+            "{rejected}"
         );
     }
 

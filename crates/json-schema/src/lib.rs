@@ -64,7 +64,7 @@ pub fn parse_dataschema(dataschema: &str) -> Option<(&str, u32)> {
 
 /// The reason why a document cannot be registered as a schema.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SchemaProblem {
+pub enum SchemaError {
     #[error("the document has {size_bytes} bytes; at most {limit_bytes} are allowed")]
     TooLarge { size_bytes: usize, limit_bytes: usize },
     #[error("the document is not JSON: {message}")]
@@ -97,7 +97,7 @@ impl Violation {
 
 /// The reason why event data was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DataProblem {
+pub enum DataError {
     #[error("the event has no data, but its type has a schema")]
     Missing,
     #[error("the data is not JSON: {message}")]
@@ -106,7 +106,7 @@ pub enum DataProblem {
     TooDeep { levels: usize },
     /// JSON parsers disagree on which duplicate wins, so a receiver might read a value that was not validated.
     #[error("the data has the member {name:?} twice in one object: remove the duplicate")]
-    MemberTwice { name: String },
+    DuplicateMember { name: String },
     #[error(
         "validating the data with its schema may take {steps} steps, but the limit is {STEPS_MAX}: send less data in one \
          event, or use a schema with fewer alternatives"
@@ -132,27 +132,26 @@ pub struct CompiledSchema {
 /// # Errors
 /// If the document is too large, is not a valid JSON Schema, has external references, or could take too long to compile
 /// or to validate typical data.
-pub fn compile(document: &str) -> Result<CompiledSchema, SchemaProblem> {
+pub fn compile(document: &str) -> Result<CompiledSchema, SchemaError> {
     if document.len() > DOCUMENT_BYTES_MAX {
-        return Err(SchemaProblem::TooLarge { size_bytes: document.len(), limit_bytes: DOCUMENT_BYTES_MAX });
+        return Err(SchemaError::TooLarge { size_bytes: document.len(), limit_bytes: DOCUMENT_BYTES_MAX });
     }
-    let schema = parse(document).map_err(|error| SchemaProblem::NotJson { message: one_line(&error) })?;
+    let schema = parse(document).map_err(|error| SchemaError::NotJson { message: one_line(&error) })?;
     // Bound the cost first, because compilation itself could take arbitrarily long.
-    let cost =
-        CostBound::of(&schema).map_err(|excess| SchemaProblem::TooCostly { why: excess.to_string() })?;
+    let cost = CostBound::of(&schema).map_err(|excess| SchemaError::TooCostly { why: excess.to_string() })?;
     if let Some(Unresolved { reference, is_inside }) = &cost.unresolved {
         return Err(match is_inside {
-            true => SchemaProblem::DanglingReference { message: format!("{reference:?} is not found") },
-            false => SchemaProblem::RemoteReference { uri: reference.clone() },
+            true => SchemaError::DanglingReference { message: format!("{reference:?} is not found") },
+            false => SchemaError::RemoteReference { uri: reference.clone() },
         });
     }
     let patterns = PatternOptions::regex().size_limit(PATTERN_BYTES_MAX).dfa_size_limit(PATTERN_BYTES_MAX);
     let validator = jsonschema::options_for::<Borrowed>()
-        .with_retriever(NothingOutside)
+        .with_retriever(NoExternalReferences)
         .with_pattern_options(patterns)
         .should_validate_formats(true)
         .build(&schema)
-        .map_err(|error| schema_problem(&error))?;
+        .map_err(|error| schema_error(&error))?;
     let has_branches = has_branches(&schema);
     Ok(CompiledSchema { validator, cost, has_branches })
 }
@@ -168,26 +167,26 @@ fn parse(document: &str) -> serde_json::Result<Value> {
 
 impl CompiledSchema {
     /// Validates event data against the schema. Also rejects data that is missing, is not JSON, or exceeds a limit.
-    pub fn validate(&self, data: Data<'_>) -> Result<(), DataProblem> {
+    pub fn validate(&self, data: Data<'_>) -> Result<(), DataError> {
         let json = match data {
             Data::Text(text) => text,
             Data::Binary(bytes) => {
-                str::from_utf8(bytes).map_err(|error| DataProblem::NotJson { message: one_line(&error) })?
+                str::from_utf8(bytes).map_err(|error| DataError::NotJson { message: one_line(&error) })?
             }
-            Data::None => return Err(DataProblem::Missing),
+            Data::None => return Err(DataError::Missing),
             Data::Proto(_) => {
-                return Err(DataProblem::NotJson { message: "it is a protobuf message".to_owned() });
+                return Err(DataError::NotJson { message: "it is a protobuf message".to_owned() });
             }
         };
         let levels = self.cost.data_depth_max;
         let value = Tree::parse(json, levels).map_err(|error| match error {
-            ParseError::NotJson(error) => DataProblem::NotJson { message: one_line(&error) },
-            ParseError::TooDeep => DataProblem::TooDeep { levels },
-            ParseError::MemberTwice(name) => DataProblem::MemberTwice { name: one_line(&name) },
+            ParseError::NotJson(error) => DataError::NotJson { message: one_line(&error) },
+            ParseError::TooDeep => DataError::TooDeep { levels },
+            ParseError::DuplicateMember(name) => DataError::DuplicateMember { name: one_line(&name) },
         })?;
         let steps = self.steps(&value, json.len());
         if steps > STEPS_MAX {
-            return Err(DataProblem::TooCostly { steps });
+            return Err(DataError::TooCostly { steps });
         }
         if self.validator.is_valid(&value) {
             return Ok(());
@@ -195,11 +194,11 @@ impl CompiledSchema {
         let violations = self.violations(&value, steps.saturating_mul(json.len() as u64));
         // Violations come from a second pass over the data. The event is rejected even if that pass reports none.
         match violations.is_empty() {
-            true => Err(DataProblem::Violations(vec![Violation {
+            true => Err(DataError::Violations(vec![Violation {
                 pointer: String::new(),
                 message: "the data does not match the schema; the data or schema is too large to locate the violation".to_owned(),
             }])),
-            false => Err(DataProblem::Violations(violations)),
+            false => Err(DataError::Violations(violations)),
         }
     }
 
@@ -284,7 +283,7 @@ impl SchemaCache {
     }
 
     /// Returns the cached validator, calling [`compile`] on a miss.
-    pub fn compiled(&self, document: &Arc<str>) -> Result<Arc<CompiledSchema>, SchemaProblem> {
+    pub fn compiled(&self, document: &Arc<str>) -> Result<Arc<CompiledSchema>, SchemaError> {
         if let Some(compiled) = self.cached(document) {
             return Ok(compiled);
         }
@@ -326,25 +325,25 @@ fn address(document: &Arc<str>) -> usize {
 }
 
 /// A retriever that rejects all external references.
-struct NothingOutside;
+struct NoExternalReferences;
 
-impl Retrieve for NothingOutside {
+impl Retrieve for NoExternalReferences {
     fn retrieve(&self, _: &Uri<String>) -> Result<Value, Box<dyn std::error::Error + Send + Sync>> {
         Err("references outside the document are not followed".into())
     }
 }
 
-fn schema_problem(error: &ValidationError<'_>) -> SchemaProblem {
+fn schema_error(error: &ValidationError<'_>) -> SchemaError {
     use jsonschema::ReferencingError;
     match error.kind() {
         ValidationErrorKind::Referencing(
             ReferencingError::Unretrievable { uri, .. }
             | ReferencingError::UnknownSpecification { specification: uri },
-        ) => SchemaProblem::RemoteReference { uri: uri.chars().take(MESSAGE_CHARS_MAX).collect() },
+        ) => SchemaError::RemoteReference { uri: uri.chars().take(MESSAGE_CHARS_MAX).collect() },
         ValidationErrorKind::Referencing(error) => {
-            SchemaProblem::DanglingReference { message: one_line(error) }
+            SchemaError::DanglingReference { message: one_line(error) }
         }
-        _ => SchemaProblem::Invalid {
+        _ => SchemaError::Invalid {
             pointer: error.instance_path().as_str().to_owned(),
             message: one_line(error),
         },
@@ -357,7 +356,7 @@ fn violation(error: ValidationError<'_>) -> Violation {
 
 /// Formats `display` as one line without control characters. Stops formatting once the length limit is reached.
 fn one_line(display: &dyn fmt::Display) -> String {
-    let mut line = Line { text: String::new(), room: MESSAGE_CHARS_MAX };
+    let mut line = Line { text: String::new(), remaining: MESSAGE_CHARS_MAX };
     if write!(line, "{display}").is_err() {
         line.text.push('…');
     }
@@ -366,13 +365,13 @@ fn one_line(display: &dyn fmt::Display) -> String {
 
 struct Line {
     text: String,
-    room: usize,
+    remaining: usize,
 }
 
 impl Write for Line {
     fn write_str(&mut self, part: &str) -> fmt::Result {
         for character in part.chars() {
-            self.room = self.room.checked_sub(1).ok_or(fmt::Error)?;
+            self.remaining = self.remaining.checked_sub(1).ok_or(fmt::Error)?;
             self.text.push(if character.is_control() { ' ' } else { character });
         }
         Ok(())

@@ -18,9 +18,7 @@ const ORDER: &str = r##"{
 fn pointers(document: &str, data: &str) -> Vec<String> {
     match compile(document).unwrap().validate(Data::Text(data)) {
         Ok(()) => Vec::new(),
-        Err(DataProblem::Violations(violations)) => {
-            violations.into_iter().map(|found| found.pointer).collect()
-        }
+        Err(DataError::Violations(violations)) => violations.into_iter().map(|found| found.pointer).collect(),
         Err(other) => panic!("{other}"),
     }
 }
@@ -46,15 +44,15 @@ fn valid_data_passes_and_violations_name_their_pointer() {
 #[test]
 fn invalid_json_and_excessive_depth_have_distinct_errors() {
     let schema = compile("{}").unwrap();
-    assert_eq!(schema.validate(Data::None), Err(DataProblem::Missing));
-    assert!(matches!(schema.validate(Data::Proto(b"x")), Err(DataProblem::NotJson { .. })));
-    assert!(matches!(schema.validate(Data::Binary(b"\xff")), Err(DataProblem::NotJson { .. })));
-    assert!(matches!(schema.validate(Data::Text("{\"a\":1} x")), Err(DataProblem::NotJson { .. })));
+    assert_eq!(schema.validate(Data::None), Err(DataError::Missing));
+    assert!(matches!(schema.validate(Data::Proto(b"x")), Err(DataError::NotJson { .. })));
+    assert!(matches!(schema.validate(Data::Binary(b"\xff")), Err(DataError::NotJson { .. })));
+    assert!(matches!(schema.validate(Data::Text("{\"a\":1} x")), Err(DataError::NotJson { .. })));
     let nested = |levels: usize| "[".repeat(levels) + &"]".repeat(levels);
     assert_eq!(schema.validate(Data::Text(&nested(DATA_DEPTH_MAX))), Ok(()));
     assert_eq!(
         schema.validate(Data::Text(&nested(DATA_DEPTH_MAX + 1))),
-        Err(DataProblem::TooDeep { levels: DATA_DEPTH_MAX })
+        Err(DataError::TooDeep { levels: DATA_DEPTH_MAX })
     );
     assert!(schema.validate(Data::Text(&nested(100_000))).is_err());
 }
@@ -81,14 +79,14 @@ fn no_chain_of_references_overflows_the_stack() {
     dynamic["$recursiveAnchor"] = true.into();
     for document in [chain(10, or_null, again(json!({ "$ref": "#" }))), in_a_resource, dynamic] {
         let schema = compile(&document.to_string()).unwrap();
-        let Err(DataProblem::TooDeep { levels }) = schema.validate(Data::Text(&nested(60))) else {
+        let Err(DataError::TooDeep { levels }) = schema.validate(Data::Text(&nested(60))) else {
             panic!("60 levels are validated by {document}");
         };
         assert!((16..32).contains(&levels), "{levels}");
         assert!(
             schema
                 .validate(Data::Text(&nested(levels)))
-                .is_err_and(|why| !matches!(why, DataProblem::TooDeep { .. }))
+                .is_err_and(|why| !matches!(why, DataError::TooDeep { .. }))
         );
     }
     let evaluating = |links| {
@@ -96,15 +94,15 @@ fn no_chain_of_references_overflows_the_stack() {
         document["unevaluatedProperties"] = false.into();
         compile(&document.to_string())
     };
-    assert!(matches!(evaluating(2_000), Err(SchemaProblem::TooCostly { .. })));
+    assert!(matches!(evaluating(2_000), Err(SchemaError::TooCostly { .. })));
     assert!(evaluating(62).unwrap().validate(Data::Text(r#"{"a": 1}"#)).is_err());
     for back in ["json-schema.org/../#/$defs/d0", "/#/$defs/d0", "json-schema:///#/$defs/d0"] {
         let mut document = chain(2_000, or_null, json!({}));
         document["$ref"] = back.into();
-        assert!(matches!(compile(&document.to_string()), Err(SchemaProblem::TooCostly { .. })), "{back}");
+        assert!(matches!(compile(&document.to_string()), Err(SchemaError::TooCostly { .. })), "{back}");
     }
     let same_name = json!({ "anyOf": vec![json!({ "$ref": "#a" }); 1_000], "examples": vec![json!({ "id": "#a" }); 1_000] });
-    assert!(matches!(compile(&same_name.to_string()), Err(SchemaProblem::TooCostly { .. })));
+    assert!(matches!(compile(&same_name.to_string()), Err(SchemaError::TooCostly { .. })));
     let members = chain(9_000, |next| json!({ "properties": { "a": next } }), json!({}));
     compile(&members.to_string()).unwrap().validate(Data::Text(r#"{"a": {"a": 1}}"#)).unwrap();
 }
@@ -127,13 +125,13 @@ fn external_references_are_rejected_with_their_uri() {
             [format!(r#"{{"$ref": "{uri}"}}"#), format!(r#"{{"properties": {{"a": {{"$ref": "{uri}"}}}}}}"#)]
         {
             let problem = compile(&document).unwrap_err();
-            assert_eq!(problem, SchemaProblem::RemoteReference { uri: uri.to_owned() }, "{document}");
+            assert_eq!(problem, SchemaError::RemoteReference { uri: uri.to_owned() }, "{document}");
         }
     }
     let problem = compile(r#"{"$schema": "https://example.com/my-dialect"}"#).unwrap_err();
-    assert!(matches!(problem, SchemaProblem::RemoteReference { .. }), "{problem:?}");
+    assert!(matches!(problem, SchemaError::RemoteReference { .. }), "{problem:?}");
     let problem = compile(r##"{"$ref": "#/$defs/missing"}"##).unwrap_err();
-    assert!(matches!(problem, SchemaProblem::DanglingReference { .. }), "{problem:?}");
+    assert!(matches!(problem, SchemaError::DanglingReference { .. }), "{problem:?}");
 }
 
 #[test]
@@ -146,8 +144,8 @@ fn a_document_may_refer_to_its_own_parts_by_id() {
 
 #[test]
 fn invalid_documents_are_rejected_with_a_location() {
-    assert!(matches!(compile("{"), Err(SchemaProblem::NotJson { .. })));
-    assert!(matches!(compile(&" ".repeat(DOCUMENT_BYTES_MAX + 1)), Err(SchemaProblem::TooLarge { .. })));
+    assert!(matches!(compile("{"), Err(SchemaError::NotJson { .. })));
+    assert!(matches!(compile(&" ".repeat(DOCUMENT_BYTES_MAX + 1)), Err(SchemaError::TooLarge { .. })));
     for (document, place) in [
         (r#"{"type": "strnig"}"#, "/type"),
         (r#"{"properties": {"a": {"minimum": "1"}}}"#, "/properties/a/minimum"),
@@ -156,7 +154,7 @@ fn invalid_documents_are_rejected_with_a_location() {
         ("3", ""),
     ] {
         let problem = compile(document).unwrap_err();
-        let SchemaProblem::Invalid { pointer, message } = &problem else { panic!("{document}: {problem:?}") };
+        let SchemaError::Invalid { pointer, message } = &problem else { panic!("{document}: {problem:?}") };
         assert_eq!(pointer, place, "{document}");
         assert!(!message.is_empty());
     }
@@ -165,21 +163,21 @@ fn invalid_documents_are_rejected_with_a_location() {
 #[test]
 fn hostile_schemas_terminate() {
     let huge = compile(r#"{"pattern": "((a{1,200}){1,200}){1,200}"}"#);
-    assert!(matches!(huge, Err(SchemaProblem::Invalid { .. })), "{huge:?}");
+    assert!(matches!(huge, Err(SchemaError::Invalid { .. })), "{huge:?}");
     let evil = compile(r#"{"pattern": "^(a+)+$"}"#).unwrap();
     let data = format!("\"{}b\"", "a".repeat(100_000));
-    assert!(matches!(evil.validate(Data::Text(&data)), Err(DataProblem::Violations(_))));
+    assert!(matches!(evil.validate(Data::Text(&data)), Err(DataError::Violations(_))));
     let itself = compile(r##"{"$ref": "#"}"##);
-    assert!(matches!(itself, Err(SchemaProblem::TooCostly { .. })), "{itself:?}");
+    assert!(matches!(itself, Err(SchemaError::TooCostly { .. })), "{itself:?}");
 }
 
 #[test]
 fn messages_are_one_bounded_line() {
     let data = format!("\"{}\\n\"", "x".repeat(10_000));
-    let Err(DataProblem::Violations(found)) =
+    let Err(DataError::Violations(found)) =
         compile(r#"{"type": "number"}"#).unwrap().validate(Data::Text(&data))
     else {
-        panic!("a string is no number");
+        panic!("expected a violation for a string instead of a number");
     };
     assert!(found[0].message.chars().count() <= MESSAGE_CHARS_MAX + 1);
     assert!(!found[0].message.contains('\n'));
@@ -190,7 +188,7 @@ fn violations_within_deadline(document: String, data: String) -> Vec<Violation> 
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     std::thread::spawn(move || sender.send(compile(&document).unwrap().validate(Data::Text(&data))));
     match receiver.recv_timeout(std::time::Duration::from_secs(10)) {
-        Ok(Err(DataProblem::Violations(violations))) => violations,
+        Ok(Err(DataError::Violations(violations))) => violations,
         other => panic!("{other:?}"),
     }
 }
@@ -209,8 +207,8 @@ fn large_data_reports_only_the_first_violation() {
     assert_eq!(violations_within_deadline(format!(r#"{{"allOf": [{branches}]}}"#), items.clone()).len(), 1);
     let branch = r#"{"anyOf": [{"items": {"type": "string"}}, {"items": {"type": "null"}}]}"#;
     let nested = format!(r#"{{"anyOf": [{}]}}"#, vec![branch; 200].join(","));
-    let refused = compile(&nested).unwrap().validate(Data::Text(&items));
-    assert!(matches!(refused, Err(DataProblem::TooCostly { .. })), "{refused:?}");
+    let result = compile(&nested).unwrap().validate(Data::Text(&items));
+    assert!(matches!(result, Err(DataError::TooCostly { .. })), "{result:?}");
     assert_eq!(violations_within_deadline(nested, format!("[{}1]", "1,".repeat(4_000))).len(), 1);
 }
 
@@ -278,8 +276,12 @@ fn memory_estimate_matches_measurements() {
         (r#"{"pattern":"^\\p{L}+$"}"#.to_owned(), 57_000),
         (r#"{"pattern":"^[A-Z]{2}[0-9]+$"}"#.to_owned(), 10_000),
     ] {
-        let told = compile(&document).unwrap().memory_bytes();
-        assert!((measured..3 * measured).contains(&told), "{told} for {measured}: {:.80}", document);
+        let estimated = compile(&document).unwrap().memory_bytes();
+        assert!(
+            (measured..3 * measured).contains(&estimated),
+            "{estimated} for {measured}: {:.80}",
+            document
+        );
     }
 }
 
@@ -298,15 +300,15 @@ fn overly_costly_schemas_and_data_are_rejected_immediately() {
     }
     for document in [doubling, unevaluated] {
         let problem = compile(&document).unwrap_err();
-        assert!(matches!(problem, SchemaProblem::TooCostly { .. }), "{problem}");
+        assert!(matches!(problem, SchemaError::TooCostly { .. }), "{problem}");
     }
     let tree = compile(r##"{"anyOf":[{"items":{"$ref":"#"}},{"items":{"$ref":"#"}}]}"##).unwrap();
     let nested = |levels: usize| "[".repeat(levels) + &"]".repeat(levels);
     assert_eq!(tree.validate(Data::Text(&nested(10))), Ok(()));
-    let refused = tree.validate(Data::Text(&nested(60)));
-    assert!(matches!(refused, Err(DataProblem::TooCostly { .. })), "{refused:?}");
+    let result = tree.validate(Data::Text(&nested(60)));
+    assert!(matches!(result, Err(DataError::TooCostly { .. })), "{result:?}");
     let values: Vec<String> = (0..15_000).map(|number| format!(r#"{{"a":{number}}}"#)).collect();
     let listed = compile(&format!(r#"{{"items":{{"enum":[{}]}}}}"#, values.join(","))).unwrap();
-    let refused = listed.validate(Data::Text(&format!("[{}]", vec![r#"{"a":-1}"#; 50_000].join(","))));
-    assert!(matches!(refused, Err(DataProblem::TooCostly { .. })), "{refused:?}");
+    let result = listed.validate(Data::Text(&format!("[{}]", vec![r#"{"a":-1}"#; 50_000].join(","))));
+    assert!(matches!(result, Err(DataError::TooCostly { .. })), "{result:?}");
 }

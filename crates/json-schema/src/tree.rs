@@ -37,18 +37,18 @@ pub(crate) enum ParseError {
     NotJson(serde_json::Error),
     TooDeep,
     /// An object has two members of this name.
-    MemberTwice(String),
+    DuplicateMember(String),
 }
 
 impl<'a> Tree<'a> {
     /// Parses JSON with at most `levels` levels of nested arrays and objects.
     pub(crate) fn parse(json: &'a str, levels: usize) -> Result<Self, ParseError> {
-        let refused = Cell::new(None);
+        let rejection = Cell::new(None);
         let mut deserializer = serde_json::Deserializer::from_str(json);
-        Seed { levels, refused: &refused }
+        Seed { levels, rejection: &rejection }
             .deserialize(&mut deserializer)
             .and_then(|tree| deserializer.end().map(|()| tree))
-            .map_err(|error| refused.take().unwrap_or(ParseError::NotJson(error)))
+            .map_err(|error| rejection.take().unwrap_or(ParseError::NotJson(error)))
     }
 
     /// Measures the values and strings at each nesting level.
@@ -87,8 +87,8 @@ impl<'a> Tree<'a> {
     }
 
     /// Returns a possibly truncated copy of the value for use in an error.
-    fn excerpt(&self, room: &mut usize) -> Value {
-        *room = room.saturating_sub(1);
+    fn excerpt(&self, remaining: &mut usize) -> Value {
+        *remaining = remaining.saturating_sub(1);
         match self {
             Self::Null => Value::Null,
             Self::Boolean(boolean) => Value::Bool(*boolean),
@@ -97,20 +97,20 @@ impl<'a> Tree<'a> {
             Self::Array(items) => {
                 let mut excerpt = Vec::new();
                 for item in items {
-                    if *room == 0 {
+                    if *remaining == 0 {
                         break;
                     }
-                    excerpt.push(item.excerpt(room));
+                    excerpt.push(item.excerpt(remaining));
                 }
                 Value::Array(excerpt)
             }
             Self::Object(members) => {
                 let mut excerpt = serde_json::Map::new();
                 for (name, member) in members {
-                    if *room == 0 {
+                    if *remaining == 0 {
                         break;
                     }
-                    excerpt.insert(text_excerpt(name), member.excerpt(room));
+                    excerpt.insert(text_excerpt(name), member.excerpt(remaining));
                 }
                 Value::Object(excerpt)
             }
@@ -127,20 +127,20 @@ struct Seed<'a> {
     /// The remaining nesting depth.
     levels: usize,
     /// Carries the specific rejection reason, which serde's error type cannot hold.
-    refused: &'a Cell<Option<ParseError>>,
+    rejection: &'a Cell<Option<ParseError>>,
 }
 
 impl Seed<'_> {
     fn below<E: serde::de::Error>(self) -> Result<Self, E> {
         match self.levels.checked_sub(1) {
             Some(levels) => Ok(Self { levels, ..self }),
-            None => Err(self.refuse(ParseError::TooDeep)),
+            None => Err(self.reject(ParseError::TooDeep)),
         }
     }
 
-    fn refuse<E: serde::de::Error>(self, reason: ParseError) -> E {
-        self.refused.set(Some(reason));
-        E::custom("refused")
+    fn reject<E: serde::de::Error>(self, reason: ParseError) -> E {
+        self.rejection.set(Some(reason));
+        E::custom("rejected")
     }
 }
 
@@ -204,7 +204,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
         }
         members.sort_by(|(one, _), (other, _)| one.cmp(other));
         match members.array_windows().find(|[(one, _), (next, _)]| one == next) {
-            Some([(name, _), _]) => Err(self.refuse(ParseError::MemberTwice(name.as_ref().to_owned()))),
+            Some([(name, _), _]) => Err(self.reject(ParseError::DuplicateMember(name.as_ref().to_owned()))),
             None => Ok(Tree::Object(members)),
         }
     }
@@ -423,8 +423,11 @@ mod tests {
         assert!(matches!(Tree::parse("[[[[]]]]", 4), Ok(Tree::Array(_))));
         assert!(matches!(Tree::parse("[[[[{}]]]]", 4), Err(ParseError::TooDeep)));
         for text in [r#"{"a": "BAD", "a": 1}"#, r#"[{"b": {"a": 1, "c": 2, "\u0061": 1}}]"#] {
-            let refused = Tree::parse(text, 4);
-            assert!(matches!(&refused, Err(ParseError::MemberTwice(name)) if name == "a"), "{refused:?}");
+            let rejection = Tree::parse(text, 4);
+            assert!(
+                matches!(&rejection, Err(ParseError::DuplicateMember(name)) if name == "a"),
+                "{rejection:?}"
+            );
         }
     }
 
@@ -464,11 +467,11 @@ mod tests {
                 let expected = jsonschema::validator_for(&schema).unwrap();
                 let found = jsonschema::options_for::<Borrowed>().build(&schema).unwrap();
                 prop_assert_eq!(found.is_valid(&tree), expected.is_valid(&data), "{} {}", schema, text);
-                let told = |error: &jsonschema::ValidationError<'_>| {
+                let describe = |error: &jsonschema::ValidationError<'_>| {
                     (error.instance_path().as_str().to_owned(), error.to_string())
                 };
-                let found: Vec<_> = found.iter_errors(&tree).map(|error| told(&error)).collect();
-                let expected: Vec<_> = expected.iter_errors(&data).map(|error| told(&error)).collect();
+                let found: Vec<_> = found.iter_errors(&tree).map(|error| describe(&error)).collect();
+                let expected: Vec<_> = expected.iter_errors(&data).map(|error| describe(&error)).collect();
                 prop_assert_eq!(found, expected);
             }
         }

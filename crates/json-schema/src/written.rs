@@ -9,10 +9,10 @@ use serde_json::{Map, Value};
 const COMPOSING: [&str; 8] =
     ["$dynamicRef", "allOf", "oneOf", "not", "if", "dependentSchemas", "dependencies", "patternProperties"];
 /// Keywords that describe the members of a value.
-const OF_MEMBERS: [&str; 6] =
+const MEMBER_KEYWORDS: [&str; 6] =
     ["properties", "required", "additionalProperties", "unevaluatedProperties", "minProperties", "items"];
 /// Document-level keywords, which are omitted from copies.
-const OF_DOCUMENT: [&str; 5] = ["$schema", "$id", "id", "$defs", "definitions"];
+const DOCUMENT_KEYWORDS: [&str; 5] = ["$schema", "$id", "id", "$defs", "definitions"];
 
 /// Closed copies of `$ref` targets. The originals must stay open, because they may be composed elsewhere.
 struct ClosedCopies<'a> {
@@ -38,7 +38,7 @@ pub(crate) fn closed(document: &Value) -> Value {
     while let Some((number, target)) = copies.open.pop() {
         let mut copy = target.clone();
         if let Value::Object(members) = &mut copy {
-            members.retain(|keyword, _| !OF_DOCUMENT.contains(&keyword.as_str()));
+            members.retain(|keyword, _| !DOCUMENT_KEYWORDS.contains(&keyword.as_str()));
         }
         copies.close(&mut copy);
         definitions.insert(name_of(number), copy);
@@ -61,7 +61,7 @@ impl ClosedCopies<'_> {
             return;
         }
         if refers || branches {
-            if !has(&OF_MEMBERS) {
+            if !has(&MEMBER_KEYWORDS) {
                 members.get_mut("$ref").into_iter().for_each(|reference| self.redirect(reference));
                 let branches = members.get_mut("anyOf").and_then(Value::as_array_mut);
                 // Close only a sole structured branch, because data may combine the members of several alternatives.

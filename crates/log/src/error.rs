@@ -78,8 +78,8 @@ pub enum OpenError {
         "{path} has format version {version}, which this binary does not support. Run a newer Fanfare version"
     )]
     Newer { path: String, version: u32 },
-    #[error("log {name} belongs to replica {recorded}, not {asked}")]
-    OtherReplica { name: String, recorded: u64, asked: u64 },
+    #[error("log {name} belongs to replica {recorded}, not {requested}")]
+    OtherReplica { name: String, recorded: u64, requested: u64 },
     #[error(transparent)]
     Io(#[from] Fatal),
 }

@@ -266,9 +266,9 @@ impl Flusher {
         let mut journal = self.store.journal.lock();
         for request in group {
             let Work::Vote(vote) = &request.work else { continue };
-            let mut facts = journal.facts(request.log.id).clone();
-            facts.vote = Some(vote.clone());
-            journal.record_facts(facts)?;
+            let mut metadata = journal.metadata(request.log.id).clone();
+            metadata.vote = Some(vote.clone());
+            journal.record_metadata(metadata)?;
         }
         // Sync before acknowledging any of the votes. If a crash lost a vote, the replica could vote for another
         // candidate in the same term.

@@ -23,7 +23,7 @@ use crate::{
     written::DirtyFile,
 };
 use record::Record;
-pub(crate) use record::{LogFacts, SyncMark, Truncation};
+pub(crate) use record::{LogMetadata, SyncMark, Truncation};
 
 const FILE_NAME: &str = "journal";
 const SIZE_BYTES_MIN: u64 = 16 * 1024;
@@ -59,7 +59,7 @@ pub(crate) struct PendingSync {
 /// The state that results from replaying the journal.
 #[derive(Default)]
 struct JournalContents {
-    logs: BTreeMap<u32, LogFacts>,
+    logs: BTreeMap<u32, LogMetadata>,
     /// The logs whose sync marks are their exact ends once the flusher has stopped.
     clean: BTreeSet<u32>,
 }
@@ -92,11 +92,11 @@ impl Journal {
         Ok(Self::write(environment.clone(), fs, dir, size_bytes(segment_bytes), contents)?)
     }
 
-    pub(crate) fn log(&self, name: &str) -> Option<&LogFacts> {
-        self.contents.logs.values().find(|facts| facts.name == name)
+    pub(crate) fn log(&self, name: &str) -> Option<&LogMetadata> {
+        self.contents.logs.values().find(|metadata| metadata.name == name)
     }
 
-    pub(crate) fn facts(&self, id: u32) -> &LogFacts {
+    pub(crate) fn metadata(&self, id: u32) -> &LogMetadata {
         &self.contents.logs[&id]
     }
 
@@ -110,12 +110,12 @@ impl Journal {
     }
 
     /// Replaces a log's metadata. The change is durable after the next `sync`.
-    pub(crate) fn record_facts(&mut self, facts: LogFacts) -> Result<(), Fatal> {
-        // `facts` contains the log's latest sync mark, or a lower one after a truncation. Discard any pending mark,
+    pub(crate) fn record_metadata(&mut self, metadata: LogMetadata) -> Result<(), Fatal> {
+        // `metadata` contains the log's latest sync mark, or a lower one after a truncation. Discard any pending mark,
         // because writing it later could extend the synced range over removed frames.
-        self.unrecorded.remove(&facts.id);
-        self.contents.logs.insert(facts.id, facts.clone());
-        self.append(&Record::Facts(facts))
+        self.unrecorded.remove(&metadata.id);
+        self.contents.logs.insert(metadata.id, metadata.clone());
+        self.append(&Record::Metadata(metadata))
     }
 
     /// Updates sync marks in memory. They are written by the next `pending_sync`, `sync` or `confirm`. Writing a record
@@ -125,26 +125,26 @@ impl Journal {
     /// Panics if a mark moves backwards.
     pub(crate) fn note_synced_ends(&mut self, marks: &[(u32, SyncMark)]) {
         for (id, mark) in marks {
-            let Some(facts) = self.contents.logs.get_mut(id) else { continue };
+            let Some(metadata) = self.contents.logs.get_mut(id) else { continue };
             let falls =
-                facts.sync_mark.is_some_and(|old| (mark.segment, mark.byte) < (old.segment, old.byte));
+                metadata.sync_mark.is_some_and(|old| (mark.segment, mark.byte) < (old.segment, old.byte));
             assert!(
                 !falls,
                 "invariant violation: the sync mark of {} moved back from {:?} to {mark:?}",
-                facts.name, facts.sync_mark
+                metadata.name, metadata.sync_mark
             );
-            facts.sync_mark = Some(*mark);
+            metadata.sync_mark = Some(*mark);
             self.unrecorded.insert(*id);
         }
     }
 
     /// Durably records that the log was opened and ends at `mark`.
     pub(crate) fn record_opened(&mut self, id: u32, mark: Option<SyncMark>) -> Result<(), Fatal> {
-        if let Some(facts) = self.contents.logs.get_mut(&id)
+        if let Some(metadata) = self.contents.logs.get_mut(&id)
             && mark.is_some()
-            && facts.sync_mark != mark
+            && metadata.sync_mark != mark
         {
-            facts.sync_mark = mark;
+            metadata.sync_mark = mark;
             self.unrecorded.insert(id);
             // Confirm before the log is used, because the recovered end may be beyond every earlier mark.
             self.confirm()?;
@@ -172,7 +172,7 @@ impl Journal {
     /// Makes all records durable.
     pub(crate) fn sync(&mut self) -> Result<(), Fatal> {
         self.record_synced_ends()?;
-        // Advance the length only after the sync. The next record stores it, and recovery refuses to open the journal
+        // Advance the length only after the sync. The next record stores it, and recovery fails to open the journal
         // if it finds an invalid record below that length.
         self.file.sync().map_err(|error| Fatal::new("sync", &self.path, &error))?;
         self.synced_byte = self.end_byte;
@@ -264,12 +264,12 @@ impl Journal {
         let temporary = dir.join(format!("{FILE_NAME}{TEMPORARY_SUFFIX}"));
         // Use a new nonce so that stale records from the old journal fail their checksums if they appear after the end.
         let nonce = environment.random().next_u64();
-        // Write only `Facts` records. They include the marks, and a clean shutdown applies only until the log is
+        // Write only `Metadata` records. They include the marks, and a clean shutdown applies only until the log is
         // reopened.
         let mut records = Vec::new();
-        for (sequence, facts) in (0..).zip(contents.logs.values()) {
+        for (sequence, metadata) in (0..).zip(contents.logs.values()) {
             let placement = file::Placement { sequence, synced_byte: 0 };
-            records.extend(file::frame(&Record::Facts(facts.clone()), placement, nonce));
+            records.extend(file::frame(&Record::Metadata(metadata.clone()), placement, nonce));
         }
         let end_byte = (file::HEADER_BYTES + records.len()) as u64;
         let mut bytes = file::header(nonce, end_byte);
@@ -309,13 +309,13 @@ impl JournalContents {
         // Any record after a clean shutdown was written by a later run.
         self.clean.clear();
         match record {
-            Record::Facts(facts) => {
-                self.logs.insert(facts.id, facts);
+            Record::Metadata(metadata) => {
+                self.logs.insert(metadata.id, metadata);
             }
             Record::SyncMarks(marks) => {
                 for (id, mark) in marks {
-                    if let Some(facts) = self.logs.get_mut(&id) {
-                        facts.sync_mark = Some(mark);
+                    if let Some(metadata) = self.logs.get_mut(&id) {
+                        metadata.sync_mark = Some(mark);
                     }
                 }
             }

@@ -28,7 +28,7 @@ mod store;
 mod written;
 
 pub use error::{Fatal, OpenError, ReadError};
-pub use flusher::queue::{OnDurable, OnReleased, OnRoom};
+pub use flusher::queue::{OnCapacity, OnDurable, OnReleased};
 pub use frame::{Frame, FrameHeader, NewFrame, Payload, Position};
 pub use fs::{DirectoryLock, DiskFileSystem, File, FileSystem, MemoryFileSystem, memory};
 pub use log::{Log, state::Bounds};

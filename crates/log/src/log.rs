@@ -11,7 +11,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use crate::{
     error::{Fatal, ReadError},
-    flusher::queue::{OnDurable, OnRoom, Request, Work},
+    flusher::queue::{OnCapacity, OnDurable, Request, Work},
     frame::{Frame, NewFrame, Position},
     log::{
         state::{Bounds, LogShared, State},
@@ -74,14 +74,14 @@ impl Log {
 
     /// Calls the callback, possibly immediately, when the write queue is below its limit or the store is closed. No
     /// capacity is reserved, so each waiting caller can exceed the limit by one append.
-    pub fn when_room(&self, on_room: OnRoom) {
-        self.handle.shared.queue.when_room(on_room);
+    pub fn on_capacity(&self, callback: OnCapacity) {
+        self.handle.shared.queue.on_capacity(callback);
     }
 
     /// Appends frames, which are readable as soon as this returns. Their indexes must continue the log without a gap,
     /// except that the very first frame can have any index.
     ///
-    /// This does not enforce the queue limit. Callers that need backpressure must first wait with [`Log::when_room`].
+    /// This does not enforce the queue limit. Callers that need backpressure must first wait with [`Log::on_capacity`].
     pub fn append(&self, frames: Vec<NewFrame>, on_durable: OnDurable) {
         self.submit(on_durable, |state| {
             let before = state.cache.bytes();
@@ -179,19 +179,19 @@ impl Log {
     /// Reads and verifies the existing frames in `from..end`, from the cache or from disk. Returns at least one frame
     /// if there is any, and more while their payloads fit in `bytes_max`. Blocking.
     pub fn read(&self, from: u64, end: u64, bytes_max: u64) -> Result<Vec<Frame>, ReadError> {
-        self.noted(self.log.read(from, end, bytes_max))
+        self.record_read_error(self.log.read(from, end, bytes_max))
     }
 
     /// Returns the index of the frame that contains `offset`, or `None` if the offset has been purged or not yet
     /// appended. Blocking.
     pub fn index_of_offset(&self, offset: u64) -> Result<Option<u64>, ReadError> {
         let indexed = self.index_of_offset_indexed(offset);
-        if indexed.is_some() { Ok(indexed) } else { self.noted(self.log.index_of_offset(offset)) }
+        if indexed.is_some() { Ok(indexed) } else { self.record_read_error(self.log.index_of_offset(offset)) }
     }
 
     /// Returns the index of the first frame that was appended at or after `time_ms`. Blocking.
     pub fn index_of_time(&self, time_ms: u64) -> Result<Option<u64>, ReadError> {
-        self.noted(self.log.index_of_time(time_ms))
+        self.record_read_error(self.log.index_of_time(time_ms))
     }
 
     /// Returns the segments that contain frames on disk, oldest first.
@@ -199,7 +199,7 @@ impl Log {
         self.log.spans()
     }
 
-    pub(crate) fn noted<T>(&self, read: Result<T, ReadError>) -> Result<T, ReadError> {
+    pub(crate) fn record_read_error<T>(&self, read: Result<T, ReadError>) -> Result<T, ReadError> {
         if let Err(error @ (ReadError::Corrupt { .. } | ReadError::Io { .. })) = &read {
             self.log.damage.get_or_init(|| error.to_string());
         }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use crate::{
     error::{Fatal, OpenError},
     frame::Position,
-    journal::{LogFacts, SyncMark},
+    journal::{LogMetadata, SyncMark},
     segment::number::SegmentNumber,
     segment::{HeaderError, Predecessor, SEGMENT_HEADER_BYTES, SegmentHeader, is_unwritten},
     store::{
@@ -76,7 +76,7 @@ impl Store {
     /// Returns the replica that the log belongs to, or `None` if the log does not exist.
     #[must_use]
     pub fn log_replica(&self, name: &str) -> Option<u64> {
-        self.handle.shared.journal.lock().log(name).map(|facts| facts.replica)
+        self.handle.shared.journal.lock().log(name).map(|metadata| metadata.replica)
     }
 
     /// Returns the position of the last purged entry and the offset after it. The log does not need to be open. Returns
@@ -84,8 +84,8 @@ impl Store {
     #[must_use]
     pub fn log_start(&self, name: &str) -> Option<(Position, u64)> {
         let journal = self.handle.shared.journal.lock();
-        let facts = journal.log(name)?;
-        facts.purged.map(|purged| (purged, facts.start_offset))
+        let metadata = journal.log(name)?;
+        metadata.purged.map(|purged| (purged, metadata.start_offset))
     }
 
     /// Durably moves the small file `file`, if it exists, to the quarantine directory of `log`. Blocking.
@@ -130,7 +130,7 @@ impl Store {
 struct Repair<'a> {
     disk: &'a StoreShared,
     dir: PathBuf,
-    facts: LogFacts,
+    metadata: LogMetadata,
     was_closed_cleanly: bool,
     /// Keyed by index.
     hinted_positions: BTreeMap<u64, Position>,
@@ -170,17 +170,17 @@ impl<'a> Repair<'a> {
         let dir = disk.dir.join(LOGS_DIR).join(name);
         let journal = disk.journal.lock();
         let unknown = || OpenError::corrupt(&dir, 0, "the journal has no record of this log");
-        let facts = journal.log(name).cloned().ok_or_else(unknown)?;
-        let positions = hints.positions.iter().chain(&facts.purged);
+        let metadata = journal.log(name).cloned().ok_or_else(unknown)?;
+        let positions = hints.positions.iter().chain(&metadata.purged);
         let quarantine = disk.dir.join(QUARANTINE_DIR).join(name);
         Ok(Self {
-            was_closed_cleanly: journal.was_closed_cleanly(facts.id),
+            was_closed_cleanly: journal.was_closed_cleanly(metadata.id),
             hinted_positions: positions.map(|position| (position.index, *position)).collect(),
-            hinted_offset: hints.next_offset.max(facts.start_offset),
+            hinted_offset: hints.next_offset.max(metadata.start_offset),
             report: DamageReport { quarantine, ..DamageReport::default() },
             disk,
             dir,
-            facts,
+            metadata,
             filler_kind,
         })
     }
@@ -212,18 +212,18 @@ impl<'a> Repair<'a> {
     }
 
     fn first_index(&self) -> u64 {
-        self.facts.purged.map_or(0, |purged| purged.index + 1)
+        self.metadata.purged.map_or(0, |purged| purged.index + 1)
     }
 
     /// Returns the index after the last entry that is known to have been appended.
     fn end_index(&self) -> u64 {
-        let marked = self.facts.sync_mark.map_or(0, |mark| mark.index + 1);
+        let marked = self.metadata.sync_mark.map_or(0, |mark| mark.index + 1);
         let hinted = self.hinted_positions.last_key_value().map_or(0, |(index, _)| index + 1);
         marked.max(hinted).max(self.first_index())
     }
 
     fn end_offset(&self) -> u64 {
-        self.facts.sync_mark.map_or(0, |mark| mark.end_offset).max(self.hinted_offset)
+        self.metadata.sync_mark.map_or(0, |mark| mark.end_offset).max(self.hinted_offset)
     }
 
     fn quarantine(&self) -> Quarantine<'_> {
@@ -241,14 +241,14 @@ impl<'a> Repair<'a> {
         numbers.sort_unstable();
         // A blank file after the sync mark's segment is just preallocated. A blank file at the mark has lost its
         // header.
-        let marked = self.facts.sync_mark.map(|mark| mark.segment);
+        let marked = self.metadata.sync_mark.map(|mark| mark.segment);
         while let Some(newest) = numbers.last().filter(|newest| Some(**newest) > marked) {
             if !self.is_preallocated(*newest)? {
                 break;
             }
             numbers.pop();
         }
-        let truncation = self.facts.truncation;
+        let truncation = self.metadata.truncation;
         let newest = numbers.last().copied().max(marked).unwrap_or(SegmentNumber::NONE);
         let next_number =
             newest.next().max(truncation.map_or(SegmentNumber::FIRST, |truncation| truncation.next_segment));
@@ -292,8 +292,8 @@ impl<'a> Repair<'a> {
                 return Err(OpenError::Newer { path: path.display().to_string(), version });
             }
         };
-        let log = crc32fast::hash(self.facts.name.as_bytes());
-        let is_own = header.is_of(number, self.facts.replica, log);
+        let log = crc32fast::hash(self.metadata.name.as_bytes());
+        let is_own = header.is_of(number, self.metadata.replica, log);
         Ok(if is_own { Ok(header) } else { Err("segment belongs to another log") })
     }
 
@@ -303,11 +303,11 @@ impl<'a> Repair<'a> {
         Ok(SegmentHeader {
             number: predecessor.map_or(files.next_number, |missing| missing.number),
             nonce: self.disk.nonce(),
-            replica: self.facts.replica,
-            log: crc32fast::hash(self.facts.name.as_bytes()),
+            replica: self.metadata.replica,
+            log: crc32fast::hash(self.metadata.name.as_bytes()),
             first_index: self.first_index(),
-            base_offset: self.facts.start_offset,
-            previous: self.facts.purged,
+            base_offset: self.metadata.start_offset,
+            previous: self.metadata.purged,
             predecessor: None,
         })
     }
@@ -387,8 +387,8 @@ impl<'a> Repair<'a> {
         bytes: &Bytes,
         header: &SegmentHeader,
     ) -> Result<SegmentContents, &'static str> {
-        let truncation = self.facts.truncation.filter(|truncation| truncation.segment == header.number);
-        let synced_byte = match self.facts.sync_mark {
+        let truncation = self.metadata.truncation.filter(|truncation| truncation.segment == header.number);
+        let synced_byte = match self.metadata.sync_mark {
             // A newer segment was started, so this one is fully synced.
             Some(mark) if mark.segment > header.number => u64::MAX,
             Some(mark) if mark.segment == header.number => mark.byte,
@@ -446,7 +446,7 @@ impl<'a> Repair<'a> {
         files: &SegmentFiles,
     ) -> Damage {
         let next = files.segments.iter().find(|other| other.number > header.number);
-        let newest = || self.facts.sync_mark.map_or(header.number, |mark| mark.segment);
+        let newest = || self.metadata.sync_mark.map_or(header.number, |mark| mark.segment);
         let last =
             next.map_or_else(newest, |next| next.predecessor.map_or(SegmentNumber::NONE, |end| end.number));
         let is_behind = |number: SegmentNumber| number >= header.number && number <= last;
@@ -463,19 +463,19 @@ impl<'a> Repair<'a> {
     fn record_end(&self, contents: &SegmentContents, end: Predecessor) -> Result<(), Fatal> {
         let Some(index) = contents.next_index.checked_sub(1) else { return Ok(()) };
         let (segment, byte, end_offset) = (end.number, end.end_byte, contents.next_offset);
-        let mut facts = self.facts.clone();
-        facts.sync_mark = Some(SyncMark { index, segment, byte, end_offset });
-        facts.truncation = facts.truncation.map(|mut truncation| {
+        let mut metadata = self.metadata.clone();
+        metadata.sync_mark = Some(SyncMark { index, segment, byte, end_offset });
+        metadata.truncation = metadata.truncation.map(|mut truncation| {
             if truncation.segment == segment {
                 truncation.byte = byte;
             }
             truncation
         });
-        if facts == self.facts {
+        if metadata == self.metadata {
             return Ok(());
         }
         let mut journal = self.disk.journal.lock();
-        journal.record_facts(facts)?;
+        journal.record_metadata(metadata)?;
         journal.confirm()
     }
 }

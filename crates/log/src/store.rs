@@ -31,7 +31,7 @@ use crate::{
         queue::{Request, RequestQueue, Stop, Work},
     },
     fs::{DirectoryLock, FileSystem},
-    journal::LogFacts,
+    journal::LogMetadata,
     log::{Log, state::LogShared},
     secondary_index,
     segment::pool::Pool,
@@ -142,24 +142,24 @@ impl Store {
         shared.usable()?;
         let dir = shared.dir.join(LOGS_DIR).join(name);
         let known = shared.journal.lock().log(name).cloned();
-        let facts = match known {
-            Some(facts) if facts.replica != replica => {
-                return Err(other_replica(name, facts.replica, replica));
+        let metadata = match known {
+            Some(metadata) if metadata.replica != replica => {
+                return Err(other_replica(name, metadata.replica, replica));
             }
-            Some(facts) => facts,
+            Some(metadata) => metadata,
             None => self.create_log(&dir, name, replica)?,
         };
         shared.fs.create_dir(&dir).map_err(|error| Fatal::new("create directory", &dir, &error))?;
         let recovery = Recovery {
             fs: &*shared.fs,
             dir: &dir,
-            facts: &facts,
-            closed: shared.journal.lock().was_closed_cleanly(facts.id),
+            metadata: &metadata,
+            closed: shared.journal.lock().was_closed_cleanly(metadata.id),
             log: crc32fast::hash(name.as_bytes()),
         };
         // Recovery syncs the frames, so it must run before `record_opened` marks them as synced.
         let recovered = recovery.run()?;
-        let (log, end) = LogShared::new(&facts, dir, roll, recovered);
+        let (log, end) = LogShared::new(&metadata, dir, roll, recovered);
         shared
             .journal
             .lock()
@@ -175,7 +175,7 @@ impl Store {
     }
 
     /// Creates a log. Its directory is made durable before the journal refers to it.
-    fn create_log(&self, dir: &Path, name: &str, replica: u64) -> Result<LogFacts, OpenError> {
+    fn create_log(&self, dir: &Path, name: &str, replica: u64) -> Result<LogMetadata, OpenError> {
         let shared = &self.handle.shared;
         shared.fs.create_dir(dir).map_err(|error| Fatal::new("create directory", dir, &error))?;
         let logs_dir = shared.dir.join(LOGS_DIR);
@@ -187,11 +187,11 @@ impl Store {
         let mut journal = shared.journal.lock();
         // Allocate and record the ID under one lock. Two logs with the same ID would share sync marks and votes.
         let id = journal.next_id();
-        let facts = LogFacts { id, name: name.to_owned(), replica, ..LogFacts::default() };
-        let recorded = journal.record_facts(facts.clone()).and_then(|()| journal.confirm());
+        let metadata = LogMetadata { id, name: name.to_owned(), replica, ..LogMetadata::default() };
+        let recorded = journal.record_metadata(metadata.clone()).and_then(|()| journal.confirm());
         drop(journal);
         recorded.inspect_err(|fatal| shared.fatal.set(fatal.clone()))?;
-        Ok(facts)
+        Ok(metadata)
     }
 
     /// Writes spare segment files until the pool is full. Stops early if the store closes, a write fails, or too little
@@ -274,8 +274,8 @@ fn lock(fs: &dyn FileSystem, dir: &Path) -> Result<DirectoryLock, OpenError> {
     lock.ok_or_else(|| OpenError::Locked { path: dir.display().to_string() })
 }
 
-fn other_replica(name: &str, recorded: u64, asked: u64) -> OpenError {
-    OpenError::OtherReplica { name: name.to_owned(), recorded, asked }
+fn other_replica(name: &str, recorded: u64, requested: u64) -> OpenError {
+    OpenError::OtherReplica { name: name.to_owned(), recorded, requested }
 }
 
 fn assert_path_safe(name: &str) {

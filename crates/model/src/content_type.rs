@@ -7,8 +7,8 @@ pub fn is_json_content(content_type: Option<&str>) -> bool {
     let Some(content_type) = content_type.filter(|content_type| !content_type.is_empty()) else {
         return true;
     };
-    let essence = content_type.split(';').next().unwrap_or_default().trim();
-    let Some((_, subtype)) = essence.split_once('/') else { return false };
+    let media_type = content_type.split(';').next().unwrap_or_default().trim();
+    let Some((_, subtype)) = media_type.split_once('/') else { return false };
     subtype.eq_ignore_ascii_case("json")
         || subtype.len() > 5
             && subtype.is_char_boundary(subtype.len() - 5)

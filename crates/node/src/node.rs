@@ -51,7 +51,7 @@ impl Node {
     pub async fn start(parts: NodeParts, options: NodeOptions) -> Result<Self, StartError> {
         let NodeParts { host, view, sinks, compatibility_check, replication_runtime, lifecycle } = parts;
         let environment = host.environment().clone();
-        let replication = options.catalog.founders.len().max(1);
+        let replication = options.catalog.initial_members.len().max(1);
         let opening = open_catalog(&host, view, options.catalog);
         let catalog = TokioContext::new(Box::pin(opening), replication_runtime.clone()).await?;
         let opening = Replicas::open(ReplicasParts {

@@ -87,7 +87,7 @@ pub enum CommandError {
     Unknown,
     /// The state machine rejected the command. Nothing changed.
     #[error("rejected: {0}")]
-    Refused(Rejection),
+    Rejected(Rejection),
     /// The command depends on a part of the log that cannot be read. Nothing changed.
     #[error(transparent)]
     Unreadable(#[from] ReadError),

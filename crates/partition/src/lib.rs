@@ -49,7 +49,7 @@ pub use self::{
         positions::Positions,
         reader::{AccountFilter, BackwardChunk, BackwardRead, ReadChunk},
     },
-    repair::{DamageReport, DamagedRange, accept_loss, survey_damage},
+    repair::{DamageReport, DamagedRange, accept_loss, inspect_damage},
     sink_leases::{LeaseMethod, LeaseRequest, SinkLease, SinkLeases},
     state::{
         cursor::{

@@ -188,7 +188,7 @@ impl Partition {
         }
         let queued = self.append_queue()?.push(batch, Some(&mut *order));
         if queued.as_ref().is_err_and(AppendError::is_retryable) {
-            order.refuse();
+            order.reject();
         }
         queued
     }
@@ -336,7 +336,7 @@ impl Partition {
         };
         let command = Command::Attach { subscription, account, epoch, filter_revision, filter, start };
         match self.command(None, &command).await? {
-            Reply::Attached(result) => result.map_err(CommandError::Refused),
+            Reply::Attached(result) => result.map_err(CommandError::Rejected),
             other => unreachable_reply(&other),
         }
     }
@@ -353,7 +353,7 @@ impl Partition {
         reason: Reason,
     ) -> Result<(), CommandError> {
         match self.command(None, &Command::Detach { subscription, epoch, reason }).await? {
-            Reply::Detached(result) => result.map_err(CommandError::Refused),
+            Reply::Detached(result) => result.map_err(CommandError::Rejected),
             other => unreachable_reply(&other),
         }
     }
@@ -364,7 +364,7 @@ impl Partition {
     /// If `term` has ended or the advance is rejected. A rejected advance has no effect.
     pub async fn advance(&self, term: u64, advance: Advance) -> Result<(), CommandError> {
         match self.command(Some(term), &Command::Advance { term, advance }).await? {
-            Reply::Advanced(result) => result.map_err(CommandError::Refused),
+            Reply::Advanced(result) => result.map_err(CommandError::Rejected),
             other => unreachable_reply(&other),
         }
     }
@@ -378,7 +378,7 @@ impl Partition {
         let open = self.open_backing().map_err(|_| self.stopped())?;
         let Positions { log_start, high_watermark, .. } = open.group.read(Machine::positions);
         if to > high_watermark {
-            return Err(CommandError::Refused(Rejection::Position));
+            return Err(CommandError::Rejected(Rejection::Position));
         }
         if to <= log_start {
             return Ok(log_start);
@@ -389,7 +389,7 @@ impl Partition {
         })?;
         let Some((to, position)) = end else { return Ok(log_start) };
         match self.command(Some(term), &Command::Trim { term, to, position }).await? {
-            Reply::Trimmed(result) => result.map_err(CommandError::Refused),
+            Reply::Trimmed(result) => result.map_err(CommandError::Rejected),
             other => unreachable_reply(&other),
         }
     }

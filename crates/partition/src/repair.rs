@@ -70,12 +70,12 @@ impl DamageReport {
 ///
 /// # Errors
 /// If there is no such partition, or its files cannot be read at all.
-pub fn survey_damage(store: &Store, id: PartitionId) -> Result<DamageReport, RepairError> {
-    let survey = Repair { store, group: GroupId::Partition(id) }.inspect();
-    survey.map(DamageReport::new)
+pub fn inspect_damage(store: &Store, id: PartitionId) -> Result<DamageReport, RepairError> {
+    let inspection = Repair { store, group: GroupId::Partition(id) }.inspect();
+    inspection.map(DamageReport::new)
 }
 
-/// Discards the events that [`survey_damage`] reports as lost. The partition must not be open. Blocking.
+/// Discards the events that [`inspect_damage`] reports as lost. The partition must not be open. Blocking.
 ///
 /// The damaged files are quarantined, not deleted. The repair is durable on return. After an error, run it again.
 ///

@@ -29,8 +29,8 @@ impl RetentionPolicy {
     /// Returns how many event bytes may be appended before the next trim decision. This is half of the free space or
     /// half of the 25% headroom, whichever is larger. The other half allows for log overhead.
     pub(crate) fn credit_bytes(self, segments: &[SegmentSpan]) -> u64 {
-        let room = self.bytes_max.saturating_sub(segments.iter().map(|segment| segment.bytes).sum());
-        room.max(self.bytes_max / 4) / 2
+        let free_bytes = self.bytes_max.saturating_sub(segments.iter().map(|segment| segment.bytes).sum());
+        free_bytes.max(self.bytes_max / 4) / 2
     }
 
     /// Returns the end of the newest sealed segment that has expired or must be removed to meet the size limit, or
@@ -85,10 +85,10 @@ mod tests {
         let cases = [
             (keep(1_000, 1_000), 1_200, 0, None, None, "nothing is old"),
             (keep(1_000, 1_000), 1_301, 0, None, Some(20), "two are too old"),
-            (keep(1_000, 1_000), 9_999, 0, None, Some(40), "the active one stays however old"),
-            (keep(1_000, 500), 1_000, 0, None, None, "it fits"),
-            (keep(1_000, 499), 1_000, 0, None, Some(10), "one must go"),
-            (keep(1_000, 0), 1_000, 0, None, Some(40), "the active one stays however large"),
+            (keep(1_000, 1_000), 9_999, 0, None, Some(40), "the active segment is kept regardless of age"),
+            (keep(1_000, 500), 1_000, 0, None, None, "the log is within the size limit"),
+            (keep(1_000, 499), 1_000, 0, None, Some(10), "one segment must be trimmed"),
+            (keep(1_000, 0), 1_000, 0, None, Some(40), "the active segment is kept regardless of size"),
             (keep(1_000, 0), 1_000, 0, Some(25), Some(20), "the dedup window stays"),
             (keep(1_000, 0), 1_000, 0, Some(9), None, "the dedup window is all there is"),
             (keep(1_000, 1_000), 1_301, 20, None, None, "it is trimmed already"),
@@ -105,7 +105,7 @@ mod tests {
     fn protected_events_are_kept_until_expired_or_25_percent_over_size() {
         let cases = [
             (400, 1_000, 0, None, "all is protected, and 500 are a quarter more"),
-            (400, 1_000, 10, Some(10), "events that are not protected leave"),
+            (400, 1_000, 10, Some(10), "unprotected events are trimmed"),
             (300, 1_000, 50, Some(20), "nothing is protected"),
             (400, 1_301, 0, Some(20), "too old"),
             (200, 1_000, 0, Some(30), "more than a quarter over the size"),

@@ -54,7 +54,7 @@ impl LeaseRequest {
 
     /// Notifies the requester that the lease is granted.
     pub async fn grant(self) {
-        self.forwarded.answer(Vec::new()).await;
+        self.forwarded.respond(Vec::new()).await;
     }
 }
 

@@ -107,7 +107,7 @@ pub(crate) enum Reply {
 
 impl Reply {
     /// Returns the reason if the command was rejected.
-    pub(crate) fn refusal(&self) -> Option<Rejection> {
+    pub(crate) fn rejection(&self) -> Option<Rejection> {
         match self {
             Self::Appended | Self::Replayed => None,
             Self::Attached(result) => result.as_ref().err().copied(),

@@ -49,7 +49,7 @@ pub enum DeadLetterOrder {
 #[derive(Clone, Debug)]
 pub struct DeadLetterPage {
     /// At most about 1 MiB, or one larger dead letter. May be empty even if more pages follow.
-    pub letters: Vec<DeadLetter>,
+    pub dead_letters: Vec<DeadLetter>,
     /// The next page token, or `None` on the last page.
     pub next: Option<String>,
 }
@@ -65,7 +65,7 @@ struct Cursor {
 struct PageBuilder {
     query: DeadLetterQuery,
     limit: usize,
-    letters: Vec<DeadLetter>,
+    dead_letters: Vec<DeadLetter>,
     bytes: usize,
     reads: u32,
 }
@@ -86,9 +86,9 @@ impl Queries<'_> {
             if let Some(event) = partition.find(account, EventIdHash(id)).await?
                 && !partition.is_withdrawn(event.offset)
             {
-                let mut letter = DeadLetter::from_stored(&partition, &event)?;
-                letter.event = Bytes::copy_from_slice(&letter.event);
-                return Ok(Some(letter));
+                let mut dead_letter = DeadLetter::from_stored(&partition, &event)?;
+                dead_letter.event = Bytes::copy_from_slice(&dead_letter.event);
+                return Ok(Some(dead_letter));
             }
         }
         Ok(None)
@@ -137,7 +137,7 @@ impl Queries<'_> {
             };
             let partition = self.directory.recovered(id).await?;
             let rest = match order {
-                DeadLetterOrder::OldestFirst => page.read_on(&partition, account, from).await?,
+                DeadLetterOrder::OldestFirst => page.read_forward(&partition, account, from).await?,
                 DeadLetterOrder::NewestFirst => page.read_back(&partition, account, from).await?,
             };
             if let Some(offset) = rest {
@@ -155,11 +155,11 @@ impl Queries<'_> {
 impl PageBuilder {
     fn new(query: DeadLetterQuery) -> Self {
         let limit = if query.limit == 0 { PAGE_MAX } else { query.limit.min(PAGE_MAX) };
-        Self { query, limit, letters: Vec::new(), bytes: 0, reads: 0 }
+        Self { query, limit, dead_letters: Vec::new(), bytes: 0, reads: 0 }
     }
 
     /// Reads forward to the end of the partition. Returns the start of the next page if this page ends earlier.
-    async fn read_on(
+    async fn read_forward(
         &mut self,
         partition: &Partition,
         account: AccountId,
@@ -186,7 +186,7 @@ impl PageBuilder {
         }
     }
 
-    /// Like [`Self::read_on`], but reads backward from `end`. The log only supports forward reads, so this halves a
+    /// Like [`Self::read_forward`], but reads backward from `end`. The log only supports forward reads, so this halves a
     /// range that does not fit in one read and widens the range after an empty one.
     async fn read_back(
         &mut self,
@@ -232,31 +232,32 @@ impl PageBuilder {
 
     /// Adds the dead letter if it matches the query and is still listed. Breaks if it belongs on the next page.
     fn take(&mut self, partition: &Partition, event: &StoredEvent) -> Result<ControlFlow<()>, ReadError> {
-        let mut letter = match DeadLetter::from_stored(partition, event) {
-            Ok(letter) => letter,
-            Err(_) if !self.letters.is_empty() => return Ok(ControlFlow::Break(())),
+        let mut dead_letter = match DeadLetter::from_stored(partition, event) {
+            Ok(dead_letter) => dead_letter,
+            Err(_) if !self.dead_letters.is_empty() => return Ok(ControlFlow::Break(())),
             Err(error) => return Err(error),
         };
-        let is_of = |subscription| subscription == letter.subscription;
+        let is_of = |subscription| subscription == dead_letter.subscription;
         let is_chosen = self.query.subscription.is_none_or(is_of)
-            && self.query.filter.takes(&letter)
+            && self.query.filter.matches(&dead_letter)
             && !partition.is_withdrawn(event.offset);
-        if !is_chosen || self.letters.iter().any(|other| other.id == letter.id) {
+        if !is_chosen || self.dead_letters.iter().any(|other| other.id == dead_letter.id) {
             return Ok(ControlFlow::Continue(()));
         }
-        let bytes = self.bytes + letter.event.len() + letter.detail.len();
-        if !self.letters.is_empty() && (self.letters.len() == self.limit || bytes > PAGE_BYTES_MAX) {
+        let bytes = self.bytes + dead_letter.event.len() + dead_letter.detail.len();
+        if !self.dead_letters.is_empty() && (self.dead_letters.len() == self.limit || bytes > PAGE_BYTES_MAX)
+        {
             return Ok(ControlFlow::Break(()));
         }
         self.bytes = bytes;
         // Copy the event, because a slice would keep the whole chunk in memory until the page is dropped.
-        letter.event = Bytes::copy_from_slice(&letter.event);
-        self.letters.push(letter);
+        dead_letter.event = Bytes::copy_from_slice(&dead_letter.event);
+        self.dead_letters.push(dead_letter);
         Ok(ControlFlow::Continue(()))
     }
 
     fn finish(self, next: Option<Cursor>) -> DeadLetterPage {
-        DeadLetterPage { letters: self.letters, next: next.map(Cursor::text) }
+        DeadLetterPage { dead_letters: self.dead_letters, next: next.map(Cursor::text) }
     }
 }
 

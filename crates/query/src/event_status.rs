@@ -36,8 +36,8 @@ impl Queries<'_> {
             .values()
             .filter(|other| includes_subaccounts && other.account.parent == Some(account));
         let publishers = view.account(account).into_iter().chain(others).map(|view| &view.account);
-        let places = publishers.flat_map(|one| one.shard.partitions.iter().map(|index| (one.id, *index)));
-        for (publisher, index) in Vec::from_iter(places) {
+        let candidates = publishers.flat_map(|one| one.shard.partitions.iter().map(|index| (one.id, *index)));
+        for (publisher, index) in Vec::from_iter(candidates) {
             let partition = self.directory.recovered(PartitionId::events(index)).await?;
             let Some(event) = partition.find(publisher, id).await? else { continue };
             // Read the frontier before the cursor. An event below the older frontier that is not pending in the newer

@@ -51,5 +51,5 @@ pub enum MembershipError {
     #[error(transparent)]
     Propose(#[from] ProposeError),
     #[error("cannot change the membership: {reason}")]
-    Refused { reason: String },
+    Rejected { reason: String },
 }

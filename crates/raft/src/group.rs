@@ -93,18 +93,22 @@ impl<S: StateMachine> Group<S> {
         Ok(Self { machine, replica: Arc::new(replica) })
     }
 
-    /// Bootstraps a new group with `founders` as its voters. Does nothing if the group already has a log.
+    /// Bootstraps a new group with `initial_members` as its voters. Does nothing if the group already has a log.
     ///
     /// # Errors
     /// If the group has stopped.
     ///
     /// # Panics
-    /// If this replica is not one of `founders`.
-    pub async fn initialize(&self, founders: Vec<Member>) -> Result<(), ProposeError> {
-        let founders: BTreeMap<u64, NodeAddress> = founders.into_iter().map(Member::into_node).collect();
+    /// If this replica is not one of `initial_members`.
+    pub async fn initialize(&self, initial_members: Vec<Member>) -> Result<(), ProposeError> {
+        let initial_members: BTreeMap<u64, NodeAddress> =
+            initial_members.into_iter().map(Member::into_node).collect();
         let own = self.replica.identity.replica;
-        assert!(founders.contains_key(&own.0), "a replica initializes only a group that it is a member of");
-        match self.replica.raft.initialize(founders).await {
+        assert!(
+            initial_members.contains_key(&own.0),
+            "a replica initializes only a group that it is a member of"
+        );
+        match self.replica.raft.initialize(initial_members).await {
             // The engine starts an election automatically. A second one would invalidate the votes for the first.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(RaftError::APIError(InitializeError::NotInMembers(_)) | RaftError::Fatal(_)) => {

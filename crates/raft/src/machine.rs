@@ -105,16 +105,16 @@ pub(crate) trait Machine: Send + Sync + 'static {
 impl<S: StateMachine> Machine for RwLock<S> {
     fn apply_run(&self, run: &mut [Step], settle: &mut dyn FnMut(&mut [Step])) -> Result<(), FailedEntry> {
         let mut machine = self.write();
-        let refused = run.iter_mut().enumerate().find_map(|(at, step)| {
+        let rejected = run.iter_mut().enumerate().find_map(|(at, step)| {
             let error = step.apply_to(&mut *machine).err()?;
             Some(FailedEntry { step: at, error })
         });
-        let applied = refused.as_ref().map_or(run.len(), |refused| refused.step);
+        let applied = rejected.as_ref().map_or(run.len(), |rejected| rejected.step);
         let machine = RwLockWriteGuard::downgrade(machine);
         settle(&mut run[..applied]);
         // A failed entry may have been partially applied, so the state must not be published or saved.
-        if let Some(refused) = refused {
-            return Err(refused);
+        if let Some(rejected) = rejected {
+            return Err(rejected);
         }
         if let Some(last) = run.last() {
             machine.publish(last.frame.header.position);

@@ -26,7 +26,7 @@ use tokio_util::{
 };
 
 use self::probes::{Probe, Report};
-pub(crate) use self::{metrics::MetricSources, probes::Vitals};
+pub(crate) use self::{metrics::MetricSources, probes::ProbeSources};
 use crate::http_server::HttpServer;
 
 /// Further connections wait until one closes.
@@ -47,7 +47,7 @@ pub(crate) struct AdminPort {
 /// Empty until the node has started.
 #[derive(Default)]
 struct ObservedNode {
-    vitals: OnceLock<Vitals>,
+    probe_sources: OnceLock<ProbeSources>,
     metrics: OnceLock<MetricSources>,
 }
 
@@ -80,8 +80,8 @@ impl AdminPort {
     ///
     /// # Panics
     /// If it is called twice.
-    pub(crate) fn observe(&self, node: Vitals) {
-        assert!(self.node.vitals.set(node).is_ok(), "a process starts one node");
+    pub(crate) fn observe(&self, node: ProbeSources) {
+        assert!(self.node.probe_sources.set(node).is_ok(), "a process starts one node");
     }
 
     /// Starts reporting the node's metrics.
@@ -115,7 +115,7 @@ fn router(node: Arc<ObservedNode>) -> Router {
 
 fn probe(probe: Probe) -> MethodRouter<Arc<ObservedNode>> {
     get(move |State(node): State<Arc<ObservedNode>>, RawQuery(query): RawQuery| async move {
-        let report = Report::new(probe, node.vitals.get());
+        let report = Report::new(probe, node.probe_sources.get());
         let status = if report.is_passed() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         let query = query.unwrap_or_default();
         let is_verbose = query.split('&').any(|parameter| parameter.split('=').next() == Some("verbose"));

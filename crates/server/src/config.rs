@@ -282,7 +282,7 @@ pub(crate) struct SinksConfig {
     /// The part of `memory_bytes` that one account can use.
     pub(crate) account_memory_bytes: ByteSize,
     /// Shows sink owners the error responses of endpoints in private networks.
-    pub(crate) show_private_answers: bool,
+    pub(crate) show_private_responses: bool,
     pub(crate) proxy: ProxyConfig,
     pub(crate) kinesis: KinesisSinksConfig,
 }
@@ -294,7 +294,7 @@ impl Default for SinksConfig {
             account_connections_max: 256,
             memory_bytes: ByteSize::mib(512),
             account_memory_bytes: ByteSize::mib(32),
-            show_private_answers: false,
+            show_private_responses: false,
             proxy: ProxyConfig::default(),
             kinesis: KinesisSinksConfig::default(),
         }
@@ -404,13 +404,13 @@ impl StorageConfig {
 }
 
 impl Config {
-    /// Returns the options for a node whose cluster has `founders` as its initial members.
+    /// Returns the options for a node whose cluster has `initial_members` as its initial members.
     ///
     /// # Errors
     /// If the encryption keys cannot be read.
-    pub(crate) fn node_options(&self, founders: Vec<Member>) -> Result<NodeOptions, ConfigError> {
+    pub(crate) fn node_options(&self, initial_members: Vec<Member>) -> Result<NodeOptions, ConfigError> {
         Ok(NodeOptions {
-            catalog: self.catalog_options(founders)?,
+            catalog: self.catalog_options(initial_members)?,
             streams: self.streams(),
             budgets: self.budgets(),
             ingest: self.ingest_limits(),
@@ -425,9 +425,12 @@ impl Config {
     }
 
     /// Returns the catalog options. Fails if the encryption keys cannot be read.
-    pub(crate) fn catalog_options(&self, founders: Vec<Member>) -> Result<CatalogOptions, ConfigError> {
+    pub(crate) fn catalog_options(
+        &self,
+        initial_members: Vec<Member>,
+    ) -> Result<CatalogOptions, ConfigError> {
         Ok(CatalogOptions {
-            founders,
+            initial_members,
             schema_bytes_max: self.limits.schema_bytes_max.0,
             partitions: self.publish.partitions,
             snapshot_entries: 5000,
@@ -509,7 +512,7 @@ impl Config {
             allow_http: self.delivery.allow_http,
             allow_loopback: false,
             allow_node_credentials: self.sinks.kinesis.allow_node_credentials,
-            show_private_answers: self.sinks.show_private_answers,
+            show_private_responses: self.sinks.show_private_responses,
             proxy: self.sinks.proxy.read()?,
         })
     }

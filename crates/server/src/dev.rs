@@ -108,7 +108,7 @@ pub(crate) async fn run(command: DevCommand) -> anyhow::Result<()> {
             result = console.run(broker.cluster()) => result?,
             () = signals.requested() => {}
         }
-        console.farewell(&data_dir, command.ephemeral)
+        console.print_summary(&data_dir, command.ephemeral)
     };
     let shown = shown.await;
     signals.stop(broker.stop()).await;
@@ -203,7 +203,7 @@ fn egress() -> EgressPolicy {
         allow_http: true,
         allow_loopback: true,
         allow_node_credentials: true,
-        show_private_answers: true,
+        show_private_responses: true,
         proxy: None,
     }
 }

@@ -97,7 +97,7 @@ async fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if terminal::is_closed_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            terminal::say(&format!("fanfare: {error:#}"));
+            terminal::print_stderr(&format!("fanfare: {error:#}"));
             ExitCode::FAILURE
         }
     }

@@ -21,7 +21,7 @@ use tokio_util::{context::TokioContext, sync::CancellationToken};
 
 use self::{membership::Membership, readiness::ReadinessProbe, replication::ReplicationRuntime};
 use crate::{
-    admin::{MetricSources, Vitals},
+    admin::{MetricSources, ProbeSources},
     config::Config,
     data_directory::{
         operator_key::KeyRequestHandler,
@@ -40,7 +40,7 @@ pub(crate) struct Server {
     pub(crate) grpc: SocketAddr,
     /// The certificate of the public port, or `None` without TLS.
     pub(crate) certificate: Option<Arc<NodeCertificate>>,
-    pub(crate) vitals: Vitals,
+    pub(crate) probe_sources: ProbeSources,
     pub(crate) metrics: MetricSources,
     node: Node,
     _runtime: ReplicationRuntime,
@@ -72,10 +72,10 @@ impl Server {
         let Lifecycle { stopping, stop_serving, listeners, stop_peers, tasks } = lifecycle.clone();
         let runtime = ReplicationRuntime::start(&config).context("cannot start the replication threads")?;
         let finding = Membership::find(&config, Environment::system(), tasks.clone(), stop_peers.clone());
-        let Membership { store, host, founders, peers, certificate: peer_certificate } =
+        let Membership { store, host, initial_members, peers, certificate: peer_certificate } =
             TokioContext::new(finding, runtime.handle()).await?;
         let environment = host.environment().clone();
-        let mut options = config.node_options(founders)?;
+        let mut options = config.node_options(initial_members)?;
         options.delivery.paused = original::pauses_deliveries(&config.node.data_dir, start)?;
         let parts = NodeParts {
             host: host.clone(),
@@ -133,8 +133,8 @@ impl Server {
             certificate: certificate.clone(),
             peer_certificate,
         };
-        let vitals = Vitals { store, disk_reserve_bytes, caught_up, stopping };
-        Ok(Self { catalog, grpc, certificate, vitals, metrics, node, _runtime: runtime })
+        let probe_sources = ProbeSources { store, disk_reserve_bytes, caught_up, stopping };
+        Ok(Self { catalog, grpc, certificate, probe_sources, metrics, node, _runtime: runtime })
     }
 
     /// Shuts down the node and its listeners, and releases the data directory.
@@ -167,7 +167,7 @@ async fn watch_disk(store: Store, stop: CancellationToken) {
         waited = disk_watch::stalled(|| store.oldest_unsynced()) => {
             let waited_ms = waited.as_millis();
             tracing::error!(waited_ms, "exiting because the disk has stalled; check the disk and restart the node");
-            terminal::say(&format!("fanfare: exiting because the disk has not completed a write for {waited_ms} ms"));
+            terminal::print_stderr(&format!("fanfare: exiting because the disk has not completed a write for {waited_ms} ms"));
             process::exit(EXIT_DISK_FAILED);
         }
     }

@@ -10,7 +10,7 @@ use fanfare_tests::{
     acknowledged::{Producers, check_delivered, check_order, check_settled, check_stored},
     client::Client,
     cluster::Cluster,
-    node::{Node, program},
+    node::{Node, binary},
     receiver::Receiver,
 };
 
@@ -30,7 +30,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 #[test]
 fn dev_mode_delivers_its_sample_events() -> anyhow::Result<()> {
     let home = tempfile::tempdir()?;
-    let output = Command::new(program()?)
+    let output = Command::new(binary()?)
         .args("dev --ephemeral --port 0 --receiver-port 0 --rate 100 --events 20".split(' '))
         .env("XDG_CONFIG_HOME", home.path())
         .output()?;
@@ -59,7 +59,7 @@ async fn publishing_from_an_empty_pipe_fails() -> anyhow::Result<()> {
     let node = Node::start(&SETTINGS).await?;
     let address = node.address().context("the node is not running")?;
     let arguments = ["publish", EVENT_TYPE, "--addr", address, "--key", &node.key()?];
-    let output = Command::new(program()?).args(arguments).stdin(Stdio::piped()).output()?;
+    let output = Command::new(binary()?).args(arguments).stdin(Stdio::piped()).output()?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(2) && stderr.contains("stdin is empty"), "{stderr}");
     Ok(())

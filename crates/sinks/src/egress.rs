@@ -40,14 +40,14 @@ pub struct EgressPolicy {
     pub allow_node_credentials: bool,
     /// Whether sink owners see the start of error responses from private networks. This lets anyone who can create a
     /// sink read from those networks.
-    pub show_private_answers: bool,
+    pub show_private_responses: bool,
     /// The proxy that all connections go through, if any.
     pub proxy: Option<EgressProxy>,
 }
 
 /// Whether the sink's owner may see the response body in addition to the status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AnswerText {
+pub(crate) enum BodyVisibility {
     /// The start of the body is shown.
     Shown,
     /// Only the status is shown.
@@ -69,20 +69,20 @@ impl EgressPolicy {
 
     /// Returns whether response bodies from `address` are shown. A public address that needs an explicit allow-list
     /// entry counts as private.
-    pub(crate) fn answer_text(&self, address: IpAddr) -> AnswerText {
+    pub(crate) fn body_visibility(&self, address: IpAddr) -> BodyVisibility {
         let address = address::effective(address);
         let is_own = self.allow_cidrs.iter().any(|network| network.contains(&address));
-        match self.show_private_answers || (address::is_public(address) && !is_own) {
-            true => AnswerText::Shown,
-            false => AnswerText::Hidden,
+        match self.show_private_responses || (address::is_public(address) && !is_own) {
+            true => BodyVisibility::Shown,
+            false => BodyVisibility::Hidden,
         }
     }
 
     /// Returns whether response bodies are shown when the receiver's address is unknown.
-    pub(crate) fn answer_text_of_unknown(&self) -> AnswerText {
-        match self.show_private_answers {
-            true => AnswerText::Shown,
-            false => AnswerText::Hidden,
+    pub(crate) fn body_visibility_of_unknown_peer(&self) -> BodyVisibility {
+        match self.show_private_responses {
+            true => BodyVisibility::Shown,
+            false => BodyVisibility::Hidden,
         }
     }
 

@@ -12,7 +12,7 @@ pub struct Failure {
     /// At most 256 characters, all printable.
     pub message: String,
     /// The first KiB of the response body, if the egress policy allows showing it. Contains only printable characters.
-    pub answer: Option<Arc<str>>,
+    pub response_body: Option<Arc<str>>,
 }
 
 impl Failure {
@@ -57,18 +57,18 @@ impl Failure {
     /// terminal or a log.
     #[must_use]
     pub fn new(class: &'static str, message: &str) -> Self {
-        Self { class, status: 0, message: printable(message), answer: None }
+        Self { class, status: 0, message: printable(message), response_body: None }
     }
 
-    pub(crate) fn with_answer(self, body: &[u8]) -> Self {
+    pub(crate) fn with_response_body(self, body: &[u8]) -> Self {
         let text = || String::from_utf8_lossy(body).replace(|symbol| !is_printable(symbol), " ").into();
-        Self { answer: (!body.is_empty()).then(text), ..self }
+        Self { response_body: (!body.is_empty()).then(text), ..self }
     }
 
     /// Returns true if the event was not sent because this sink kind cannot carry it. Such a failure does not reflect
     /// the receiver's health.
     #[must_use]
-    pub fn is_unfit_event(&self) -> bool {
+    pub fn is_unsendable_event(&self) -> bool {
         matches!(self.class, Self::ENCODING | Self::TOO_LARGE)
     }
 

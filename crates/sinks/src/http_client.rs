@@ -4,9 +4,9 @@
 //! client never follows redirects and ignores proxy environment variables. It keeps only the response's status, its
 //! `Retry-After` header and a short printable excerpt of its body.
 
-mod answer;
 mod burst;
 mod pool;
+mod response;
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use http::{Request, Uri};
 use http_body_util::Full;
 use tokio::time::Instant;
 
-use self::{answer::BodyEnd, pool::Pool};
+use self::{pool::Pool, response::BodyEnd};
 use crate::{MaySend, Outcome, egress::Connector};
 
 pub(crate) const AGENT: &str = concat!("Fanfare/", env!("CARGO_PKG_VERSION"));
@@ -48,7 +48,8 @@ impl HttpClient {
         match self.pool.send(|| request(self.unix_seconds()), may_send, permit, deadline).await {
             Ok((response, connection)) => {
                 let now = self.unix_seconds();
-                let (outcome, body) = answer::read(response, connection.answer_text, deadline, now).await;
+                let (outcome, body) =
+                    response::read(response, connection.body_visibility, deadline, now).await;
                 if body == BodyEnd::Reached {
                     self.pool.put_back(connection);
                 }

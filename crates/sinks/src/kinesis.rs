@@ -1,12 +1,12 @@
 //! The Kinesis sink, which writes CloudEvents as JSON records to an Amazon Kinesis data stream.
 //!
 //! `PutRecords` returns a result for each record, and a rejected record does not stop later ones. Per-key order is
-//! therefore preserved only if an attempt never contains two events with the same key, which the sink's abilities
+//! therefore preserved only if an attempt never contains two events with the same key, which the sink's capabilities
 //! declare. The SDK's retries are disabled.
 
-mod answer;
 mod arn;
 mod connection;
+mod response;
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use tokio::{sync::OnceCell, time::timeout};
 
 use self::connection::StreamAccess;
 use crate::{
-    Abilities, AttemptFuture, ConfigError, Delivery, EgressPolicy, Failure, MaySend, Outcome, Sink,
+    AttemptFuture, Capabilities, ConfigError, Delivery, EgressPolicy, Failure, MaySend, Outcome, Sink,
     cloudevent::{OVERHEAD_BYTES, write_json},
     egress::AccountBudget,
     kind::{BuildContext, SinkKind},
@@ -80,8 +80,10 @@ impl Kinesis {
         };
         match timeout(self.timeout, request).await {
             Ok(None) => vec![Outcome::Withheld; count],
-            Ok(Some(Ok(output))) => answer::by_record(&output, count, self.access.answer_text()),
-            Ok(Some(Err(error))) => vec![answer::for_all(&error, count, self.access.answer_text()); count],
+            Ok(Some(Ok(output))) => response::by_record(&output, count, self.access.body_visibility()),
+            Ok(Some(Err(error))) => {
+                vec![response::for_all(&error, count, self.access.body_visibility()); count]
+            }
             Err(_) => {
                 let why = Failure::new(Failure::TIMEOUT, "the request timed out");
                 vec![Outcome::Retry { after: None, why }; count]
@@ -91,8 +93,8 @@ impl Kinesis {
 }
 
 impl Sink for Kinesis {
-    fn abilities(&self) -> Abilities {
-        Abilities {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
             batch_events_max: REQUEST_RECORDS_MAX,
             batch_bytes_max: BATCH_BYTES_MAX,
             event_bytes_max: RECORD_BYTES_MAX,

@@ -34,7 +34,7 @@ pub use self::{
     egress::{ConnectionLimits, EgressPolicy, EgressProxy, NetworkStack, ProxyUrlError, Socket},
     factory::Factory,
     failure::Failure,
-    sink::{Abilities, AttemptFuture, Delivery, MaySend, Outcome, Sink},
+    sink::{AttemptFuture, Capabilities, Delivery, MaySend, Outcome, Sink},
 };
 
 /// Returns the implementation of a sink kind. To add a kind, add its message to `Sink.kind` in `sink.proto`, implement

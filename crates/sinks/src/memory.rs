@@ -13,7 +13,7 @@ use fanfare_model::KeyHash;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::{Abilities, AttemptFuture, Delivery, Failure, MaySend, Outcome, Sink};
+use crate::{AttemptFuture, Capabilities, Delivery, Failure, MaySend, Outcome, Sink};
 
 /// All destinations by name, each created on first use. Clones share them.
 #[derive(Clone, Default)]
@@ -54,14 +54,14 @@ enum Mode {
 }
 
 struct Script {
-    abilities: Abilities,
+    capabilities: Capabilities,
     next: VecDeque<Outcome>,
     by_key: HashMap<KeyHash, Outcome>,
 }
 
 impl Default for MemorySink {
     fn default() -> Self {
-        let abilities = Abilities {
+        let capabilities = Capabilities {
             batch_events_max: 1,
             batch_bytes_max: 1 << 20,
             event_bytes_max: 1 << 20,
@@ -69,7 +69,7 @@ impl Default for MemorySink {
             atomic_batch: true,
         };
         Self {
-            script: Mutex::new(Script { abilities, next: VecDeque::new(), by_key: HashMap::new() }),
+            script: Mutex::new(Script { capabilities, next: VecDeque::new(), by_key: HashMap::new() }),
             mode: watch::Sender::new(Mode::Up),
             deliveries: watch::Sender::default(),
             attempts: watch::Sender::default(),
@@ -78,8 +78,8 @@ impl Default for MemorySink {
 }
 
 impl MemorySink {
-    pub fn set_abilities(&self, abilities: Abilities) {
-        self.script.lock().abilities = abilities;
+    pub fn set_capabilities(&self, capabilities: Capabilities) {
+        self.script.lock().capabilities = capabilities;
     }
 
     /// Ends the next `events` events with `outcome`.
@@ -149,7 +149,7 @@ impl MemorySink {
             })
             .collect();
         let failure = outcomes.iter().find(|outcome| **outcome != Outcome::OK);
-        if script.abilities.atomic_batch
+        if script.capabilities.atomic_batch
             && let Some(failure) = failure.cloned()
         {
             outcomes.fill(failure);
@@ -165,8 +165,8 @@ impl MemorySink {
 }
 
 impl Sink for MemorySink {
-    fn abilities(&self) -> Abilities {
-        self.script.lock().abilities
+    fn capabilities(&self) -> Capabilities {
+        self.script.lock().capabilities
     }
 
     fn attempt<'a>(&'a self, events: Vec<Delivery>, may_send: &'a MaySend<'a>) -> AttemptFuture<'a> {
@@ -220,7 +220,7 @@ mod tests {
     #[tokio::test]
     async fn memory_sink_fails_on_command_and_records_only_delivered_events() {
         let sink = Network::default().sink("https://a.example");
-        sink.set_abilities(Abilities { atomic_batch: false, ..sink.abilities() });
+        sink.set_capabilities(Capabilities { atomic_batch: false, ..sink.capabilities() });
         sink.fail_next(1, retry());
         sink.fail_key(KeyHash(2), retry());
         let events = [1, 1, 2, 3].map(|key| Delivery { key: KeyHash(key), ..delivery(key) });
@@ -231,7 +231,7 @@ mod tests {
         let keys: Vec<_> =
             sink.delivered_when(|all| all.len() == 3).await.iter().map(|event| event.key.0).collect();
         assert_eq!(keys, [1, 3, 2]);
-        sink.set_abilities(Abilities { atomic_batch: true, ..sink.abilities() });
+        sink.set_capabilities(Capabilities { atomic_batch: true, ..sink.capabilities() });
         sink.fail_key(KeyHash(2), retry());
         assert_eq!(sink.attempt(events.to_vec(), &always).await, vec![retry(); 4]);
         assert_eq!(sink.delivered().len(), 3, "an atomic batch that fails delivers nothing");

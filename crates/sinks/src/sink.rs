@@ -13,9 +13,9 @@ use crate::Failure;
 /// case the receiver may or may not have accepted the events.
 pub trait Sink: Send + Sync + 'static {
     /// Returns the limits that each attempt must respect.
-    fn abilities(&self) -> Abilities;
+    fn capabilities(&self) -> Capabilities;
 
-    /// Makes one attempt to deliver `events`, which must respect [`Sink::abilities`]. Returns one outcome per event, in
+    /// Makes one attempt to deliver `events`, which must respect [`Sink::capabilities`]. Returns one outcome per event, in
     /// order.
     ///
     /// An attempt may wait a long time for a connection, so it calls `may_send` immediately before sending a request.
@@ -80,7 +80,7 @@ impl Outcome {
 
 /// The limits and guarantees of a sink, which delivery uses to plan attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Abilities {
+pub struct Capabilities {
     /// Maximum number of events in one attempt.
     pub batch_events_max: usize,
     /// Maximum total stored size of the events in a batch, in bytes.

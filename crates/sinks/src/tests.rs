@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use fanfare_testkit::{Answer, ReceivedRequest, Receiver, response_with};
+use fanfare_testkit::{ReceivedRequest, Receiver, TestResponse, response_with};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -33,19 +33,19 @@ pub(crate) struct Kind {
     pub(crate) name: &'static str,
     pub(crate) open: Open,
     pub(crate) events: Events,
-    pub(crate) taken: fn(&ReceivedRequest) -> Answer,
+    pub(crate) accepted: fn(&ReceivedRequest) -> TestResponse,
     pub(crate) throttled: (u16, &'static str),
     pub(crate) credentials_expired: (u16, &'static str),
 }
 
 impl Kind {
-    /// A kind whose receivers answer by their status.
+    /// A kind whose receivers report the outcome in the HTTP status.
     pub(crate) const fn of_http(name: &'static str, open: Open, events: Events) -> Self {
         Self {
             name,
             open,
             events,
-            taken: |_| response_with(200, ""),
+            accepted: |_| response_with(200, ""),
             throttled: (429, ""),
             credentials_expired: (401, ""),
         }
@@ -57,7 +57,7 @@ impl Kind {
 
     async fn send(self, receiver: &Receiver, events: &[Delivery]) -> Vec<Outcome> {
         let (sink, mut outcomes) = (self.sink(receiver), Vec::new());
-        for batch in events.chunks(sink.abilities().batch_events_max) {
+        for batch in events.chunks(sink.capabilities().batch_events_max) {
             outcomes.extend(sink.attempt(batch.to_vec(), &always).await);
         }
         outcomes
@@ -71,10 +71,10 @@ impl Kind {
 
 #[tokio::test]
 async fn an_event_that_cannot_be_sent_fails_alone() {
-    let unfit = EventBuilder::new("unfit", "/orders", "t").text("Upper", "x").delivery();
+    let unsendable = EventBuilder::new("unfit", "/orders", "t").text("Upper", "x").delivery();
     for kind in kinds() {
-        let receiver = Receiver::start(kind.taken).await;
-        let outcomes = kind.send(&receiver, &[delivery(1), unfit.clone(), delivery(2)]).await;
+        let receiver = Receiver::start(kind.accepted).await;
+        let outcomes = kind.send(&receiver, &[delivery(1), unsendable.clone(), delivery(2)]).await;
         assert!(
             matches!(outcomes[..], [Outcome::OK, Outcome::Rejected { .. }, Outcome::OK]),
             "{}",
@@ -87,9 +87,11 @@ async fn an_event_that_cannot_be_sent_fails_alone() {
 #[tokio::test]
 async fn the_largest_event_arrives_or_is_rejected_without_a_request() {
     for kind in kinds() {
-        let receiver = Receiver::start(kind.taken).await;
-        let data =
-            format!(r#"{{"text":"{}"}}"#, "x".repeat(kind.sink(&receiver).abilities().event_bytes_max - 50));
+        let receiver = Receiver::start(kind.accepted).await;
+        let data = format!(
+            r#"{{"text":"{}"}}"#,
+            "x".repeat(kind.sink(&receiver).capabilities().event_bytes_max - 50)
+        );
         let outcomes =
             kind.send(&receiver, &[EventBuilder::new("large", "/", "t").data_text(&data).delivery()]).await;
         let seen = (&outcomes[0], kind.ledger(&receiver).len());
@@ -104,19 +106,19 @@ async fn the_largest_event_arrives_or_is_rejected_without_a_request() {
 #[tokio::test]
 async fn throttling_and_expired_credentials_blame_no_event_and_are_not_retried() {
     for kind in kinds() {
-        let answered = async |(status, body): (u16, &'static str)| {
+        let outcomes_for = async |(status, body): (u16, &'static str)| {
             let receiver = Receiver::start(move |_| response_with(status, body)).await;
             let outcomes = kind.send(&receiver, &[delivery(1), delivery(2)]).await;
             assert_eq!(kind.ledger(&receiver), ["evt-1", "evt-2"], "{}", kind.name);
             outcomes
         };
-        let outcomes = answered(kind.throttled).await;
+        let outcomes = outcomes_for(kind.throttled).await;
         assert!(
             matches!(outcomes[..], [Outcome::Throttled { .. }, Outcome::Throttled { .. }]),
             "{}",
             kind.name
         );
-        let outcomes = answered(kind.credentials_expired).await;
+        let outcomes = outcomes_for(kind.credentials_expired).await;
         assert!(
             matches!(outcomes[..], [Outcome::SinkDown { .. }, Outcome::SinkDown { .. }]),
             "{}",
@@ -128,7 +130,7 @@ async fn throttling_and_expired_credentials_blame_no_event_and_are_not_retried()
 #[tokio::test]
 async fn a_deposed_leader_sends_nothing_and_its_successor_repeats_the_same_bytes() {
     for kind in kinds() {
-        let receiver = Receiver::start(kind.taken).await;
+        let receiver = Receiver::start(kind.accepted).await;
         let deposed = kind.sink(&receiver);
         deposed.attempt(vec![delivery(1)], &always).await;
         assert_eq!(deposed.attempt(vec![delivery(2)], &|| false).await, [Outcome::Withheld], "{}", kind.name);
@@ -139,7 +141,7 @@ async fn a_deposed_leader_sends_nothing_and_its_successor_repeats_the_same_bytes
     }
 }
 
-/// Reads a request, and adds `drop` to the head of the answer again and again.
+/// Reads a request, and adds `drop` to the response head repeatedly.
 async fn drip(listener: TcpListener, drop: &[u8]) -> std::io::Result<()> {
     let (mut stream, _) = listener.accept().await?;
     stream.read_u8().await?;
@@ -158,7 +160,7 @@ async fn stalled_response_ends_the_attempt_and_settles_nothing() {
         let sink = (kind.open)(&format!("http://{}", listener.local_addr().unwrap()), 300);
         let outcomes = tokio::select! {
             outcomes = timeout(DEADLINE, sink.attempt(vec![delivery(1)], &always)) => outcomes.expect(kind.name),
-            Ok(()) = drip(listener, drop.as_bytes()) => unreachable!("it ends by an error"),
+            Ok(()) = drip(listener, drop.as_bytes()) => unreachable!("it ends with an error"),
         };
         assert!(
             matches!(outcomes[..], [Outcome::Retry { .. } | Outcome::SinkDown { .. }]),

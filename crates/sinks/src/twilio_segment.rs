@@ -15,7 +15,7 @@ use http_body_util::Full;
 use url::Position;
 
 use crate::{
-    Abilities, AttemptFuture, ConfigError, Delivery, EgressPolicy, MaySend, Outcome, Sink,
+    AttemptFuture, Capabilities, ConfigError, Delivery, EgressPolicy, MaySend, Outcome, Sink,
     egress::{TlsCredentials, basic_authorization, parse_url},
     http_client::{AGENT, HttpClient},
     kind::{BuildContext, SinkKind},
@@ -107,8 +107,8 @@ impl TwilioSegment {
 }
 
 impl Sink for TwilioSegment {
-    fn abilities(&self) -> Abilities {
-        Abilities {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
             batch_events_max: BATCH_EVENTS_MAX,
             batch_bytes_max: BODY_BYTES_MAX,
             event_bytes_max: track::CALL_BYTES_MAX,
@@ -123,9 +123,9 @@ impl Sink for TwilioSegment {
             let (body, mut outcomes) = self.encode(&events);
             if outcomes.contains(&Outcome::OK) {
                 let request = |_| self.template.clone().map(|()| Full::new(body.clone()));
-                let answered = self.client.send(request, may_send).await;
+                let batch_outcome = self.client.send(request, may_send).await;
                 let sent = outcomes.iter_mut().filter(|outcome| **outcome == Outcome::OK);
-                sent.for_each(|outcome| outcome.clone_from(&answered));
+                sent.for_each(|outcome| outcome.clone_from(&batch_outcome));
             }
             outcomes
         })

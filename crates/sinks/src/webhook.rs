@@ -14,7 +14,7 @@ use fanfare_proto::v1::WebhookSink;
 pub(crate) use self::signature::message_id;
 use self::template::RequestTemplate;
 use crate::{
-    Abilities, AttemptFuture, ConfigError, Delivery, Failure, MaySend, Outcome, Sink,
+    AttemptFuture, Capabilities, ConfigError, Delivery, Failure, MaySend, Outcome, Sink,
     cloudevent::{OVERHEAD_BYTES, write_json},
     http_client::HttpClient,
     kind::BuildContext,
@@ -98,8 +98,8 @@ impl Webhook {
 }
 
 impl Sink for Webhook {
-    fn abilities(&self) -> Abilities {
-        Abilities {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
             batch_events_max: self.batch_events_max.unwrap_or(1),
             batch_bytes_max: BATCH_BYTES_MAX,
             event_bytes_max: EVENT_BYTES_MAX,

@@ -6,7 +6,7 @@ use rcgen::{
 };
 
 /// A self-signed CA. Clients trust it only if they are configured with [`Self::pem`].
-pub struct Authority(CertifiedIssuer<'static, KeyPair>);
+pub struct CertificateAuthority(CertifiedIssuer<'static, KeyPair>);
 
 /// A PEM-encoded certificate and private key.
 #[derive(Clone, Debug)]
@@ -15,7 +15,7 @@ pub struct PemCertificate {
     pub private_key: String,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Generates a new CA.
     ///
     /// # Panics
@@ -57,7 +57,7 @@ impl Authority {
     }
 }
 
-impl Default for Authority {
+impl Default for CertificateAuthority {
     fn default() -> Self {
         Self::new()
     }

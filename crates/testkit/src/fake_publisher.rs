@@ -52,23 +52,23 @@ pub struct FakePublisherState {
     /// The committed event ids in each partition, in order.
     pub logs: BTreeMap<u32, Vec<String>>,
     /// The event ids to reject, and how many times to reject each.
-    pub refuse: HashMap<String, u32>,
+    pub reject: HashMap<String, u32>,
     /// The status with which to reject those ids.
-    pub refusal: pb::Status,
+    pub rejection: pb::Status,
     /// Whether to commit those events anyway, to simulate an unknown outcome.
-    pub refusal_commits: bool,
+    pub rejection_commits: bool,
     /// If set to `n`, rejects every `n`th publish attempt.
-    pub refuse_every: Option<u32>,
+    pub reject_every: Option<u32>,
     attempts: u32,
     /// The event ids to reject permanently.
     pub poison: BTreeSet<String>,
-    /// The number of requests that commit but then end the stream with `cut_with` instead of a response.
+    /// The number of requests that commit but then end the stream with `disconnect_status` instead of a response.
     pub cuts: u32,
-    pub cut_with: Status,
+    pub disconnect_status: Status,
     /// The number of requests that commit but then drop the connection instead of sending a response.
     pub breaks: u32,
     /// The peak number of unacknowledged events and bytes.
-    pub unanswered_max: (usize, usize),
+    pub in_flight_max: (usize, usize),
     pub request_events_max: usize,
     /// The number of resume requests that arrived while earlier requests were still in flight.
     pub early_resumes: u32,
@@ -80,16 +80,16 @@ impl Default for FakePublisherState {
     fn default() -> Self {
         Self {
             logs: BTreeMap::new(),
-            refuse: HashMap::new(),
-            refusal: refusal(Code::ResourceExhausted, "OVERLOADED", Some(1)),
-            refusal_commits: false,
-            refuse_every: None,
+            reject: HashMap::new(),
+            rejection: rejection(Code::ResourceExhausted, "OVERLOADED", Some(1)),
+            rejection_commits: false,
+            reject_every: None,
             attempts: 0,
             poison: BTreeSet::new(),
             cuts: 0,
-            cut_with: Status::unavailable("the fake cut the stream"),
+            disconnect_status: Status::unavailable("the fake closed the stream"),
             breaks: 0,
-            unanswered_max: (0, 0),
+            in_flight_max: (0, 0),
             request_events_max: 0,
             early_resumes: 0,
             window: v1::PublishWindow { events: 0, bytes: 1 << 20 },
@@ -103,7 +103,7 @@ impl Default for FakePublisherState {
 /// # Panics
 /// Never panics in practice, because it only decodes a status that it has just encoded.
 #[must_use]
-pub fn refusal(code: Code, reason: &str, retry_after_ms: Option<u64>) -> pb::Status {
+pub fn rejection(code: Code, reason: &str, retry_after_ms: Option<u64>) -> pb::Status {
     let mut details = ErrorDetails::with_error_info(reason, "fake", HashMap::new());
     if let Some(after) = retry_after_ms {
         details.set_retry_info(Some(Duration::from_millis(after)));
@@ -122,7 +122,7 @@ impl FakePublisher {
     }
 
     /// Sends a shutdown notice on the next `streams` streams, before their first results.
-    pub fn announce_stops(&self, streams: u32) {
+    pub fn announce_shutdowns(&self, streams: u32) {
         self.closings.store(streams, Ordering::Relaxed);
     }
 
@@ -186,23 +186,23 @@ impl FakePublisherState {
         let partition = partition_of(event);
         let rejected = |error| v1::PublishResult { outcome: Some(Outcome::Error(error)), duplicate: false };
         if held.contains(&partition) {
-            return rejected(refusal(Code::Aborted, "ABORTED_BEHIND", Some(0)));
+            return rejected(rejection(Code::Aborted, "ABORTED_BEHIND", Some(0)));
         }
         if self.poison.contains(&event.id) {
-            return rejected(refusal(Code::InvalidArgument, "SCHEMA_VIOLATION", None));
+            return rejected(rejection(Code::InvalidArgument, "SCHEMA_VIOLATION", None));
         }
         self.attempts += 1;
-        if self.refuse_every.is_some_and(|every| self.attempts.is_multiple_of(every)) {
+        if self.reject_every.is_some_and(|every| self.attempts.is_multiple_of(every)) {
             held.insert(partition);
-            return rejected(self.refusal.clone());
+            return rejected(self.rejection.clone());
         }
-        if let Some(left) = self.refuse.get_mut(&event.id).filter(|left| **left > 0) {
+        if let Some(left) = self.reject.get_mut(&event.id).filter(|left| **left > 0) {
             *left -= 1;
-            let error = self.refusal.clone();
+            let error = self.rejection.clone();
             if error.get_details_retry_info().is_some() {
                 held.insert(partition);
             }
-            if self.refusal_commits {
+            if self.rejection_commits {
                 self.commit(partition, &event.id);
             }
             return rejected(error);
@@ -276,11 +276,10 @@ async fn serve_stream(
                 state.early_resumes += u32::from(request.resume && !queue.is_empty());
                 state.request_events_max = state.request_events_max.max(request.events.len());
                 queue.push(request);
-                let unanswered = queue.iter().flat_map(|request| &request.events);
+                let in_flight = queue.iter().flat_map(|request| &request.events);
                 let (events, bytes) =
-                    (unanswered.clone().count(), unanswered.map(CloudEvent::encoded_len).sum());
-                state.unanswered_max =
-                    (state.unanswered_max.0.max(events), state.unanswered_max.1.max(bytes));
+                    (in_flight.clone().count(), in_flight.map(CloudEvent::encoded_len).sum());
+                state.in_flight_max = (state.in_flight_max.0.max(events), state.in_flight_max.1.max(bytes));
                 continue;
             }
             Ok(_) => return,
@@ -306,7 +305,7 @@ async fn serve_stream(
                 }
                 if state.cuts > 0 {
                     state.cuts -= 1;
-                    Err(state.cut_with.clone())
+                    Err(state.disconnect_status.clone())
                 } else {
                     Ok(response)
                 }

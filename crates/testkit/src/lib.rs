@@ -8,8 +8,8 @@ mod fake_publisher;
 mod receiver;
 
 pub use self::{
-    authority::{Authority, PemCertificate},
+    authority::{CertificateAuthority, PemCertificate},
     condition::eventually,
-    fake_publisher::{FakePublisher, FakePublisherState, refusal},
-    receiver::{Answer, ReceivedRequest, Receiver, response_with},
+    fake_publisher::{FakePublisher, FakePublisherState, rejection},
+    receiver::{ReceivedRequest, Receiver, TestResponse, response_with},
 };

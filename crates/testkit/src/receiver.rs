@@ -30,7 +30,7 @@ pub struct ReceivedRequest {
     pub body: Bytes,
 }
 
-pub type Answer = Response<BoxBody<Bytes, Infallible>>;
+pub type TestResponse = Response<BoxBody<Bytes, Infallible>>;
 
 /// A server that stops when it is dropped.
 pub struct Receiver {
@@ -41,23 +41,23 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// Starts a server that responds to each request by calling `answer`, and then records the request.
+    /// Starts a server that responds to each request by calling `responder`, and then records the request.
     ///
     /// # Panics
     /// Panics if no loopback port is free.
-    pub async fn start(answer: impl Fn(&ReceivedRequest) -> Answer + Send + Sync + 'static) -> Self {
-        Self::start_behind(None, answer).await
+    pub async fn start(responder: impl Fn(&ReceivedRequest) -> TestResponse + Send + Sync + 'static) -> Self {
+        Self::start_with_tls(None, responder).await
     }
 
     /// Like [`Self::start`], but uses TLS if an acceptor is given. A failed handshake only closes that connection.
     ///
     /// # Panics
     /// Panics if no loopback port is free.
-    pub async fn start_behind(
+    pub async fn start_with_tls(
         tls: Option<TlsAcceptor>,
-        answer: impl Fn(&ReceivedRequest) -> Answer + Send + Sync + 'static,
+        responder: impl Fn(&ReceivedRequest) -> TestResponse + Send + Sync + 'static,
     ) -> Self {
-        Self::start_at(Ipv4Addr::LOCALHOST, tls, answer).await
+        Self::start_at(Ipv4Addr::LOCALHOST, tls, responder).await
     }
 
     /// Like [`Self::start_behind`], but listens on the given local address.
@@ -67,13 +67,13 @@ impl Receiver {
     pub async fn start_at(
         address: Ipv4Addr,
         tls: Option<TlsAcceptor>,
-        answer: impl Fn(&ReceivedRequest) -> Answer + Send + Sync + 'static,
+        responder: impl Fn(&ReceivedRequest) -> TestResponse + Send + Sync + 'static,
     ) -> Self {
         let listener = TcpListener::bind((address, 0)).await.expect("the address has a free port");
         let address = listener.local_addr().expect("a bound listener has an address");
         let (requests, connections) = (Arc::default(), Arc::<AtomicUsize>::default());
         let tasks = TaskTracker::new();
-        let handler = Arc::new(Handler { answer, requests: Arc::clone(&requests) });
+        let handler = Arc::new(Handler { responder, requests: Arc::clone(&requests) });
         let (serving, accepted) = (tasks.clone(), connections.clone());
         let accepting = tasks.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -88,8 +88,8 @@ impl Receiver {
     ///
     /// # Panics
     /// Panics if no loopback port is free.
-    pub async fn answering(status: u16) -> Self {
-        Self::start(move |_| response_with(status, "answer")).await
+    pub async fn with_status(status: u16) -> Self {
+        Self::start(move |_| response_with(status, "response")).await
     }
 
     #[must_use]
@@ -126,13 +126,13 @@ impl Receiver {
 }
 
 struct Handler<F> {
-    answer: F,
+    responder: F,
     requests: Arc<Mutex<Vec<ReceivedRequest>>>,
 }
 
 async fn serve<F>(stream: TcpStream, tls: Option<TlsAcceptor>, handler: Arc<Handler<F>>)
 where
-    F: Fn(&ReceivedRequest) -> Answer + Send + Sync + 'static,
+    F: Fn(&ReceivedRequest) -> TestResponse + Send + Sync + 'static,
 {
     let service = service_fn(move |request| respond(request, handler.clone()));
     // Ignore connection errors. Clients can disconnect at any time, and tests only check requests and responses.
@@ -146,17 +146,20 @@ where
     }
 }
 
-async fn respond<F>(request: Request<Incoming>, handler: Arc<Handler<F>>) -> Result<Answer, hyper::Error>
+async fn respond<F>(
+    request: Request<Incoming>,
+    handler: Arc<Handler<F>>,
+) -> Result<TestResponse, hyper::Error>
 where
-    F: Fn(&ReceivedRequest) -> Answer + Send + Sync + 'static,
+    F: Fn(&ReceivedRequest) -> TestResponse + Send + Sync + 'static,
 {
     let (head, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
     let received =
         ReceivedRequest { method: head.method, target: head.uri.to_string(), headers: head.headers, body };
-    let answer = (handler.answer)(&received);
+    let response = (handler.responder)(&received);
     handler.requests.lock().push(received);
-    Ok(answer)
+    Ok(response)
 }
 
 /// Builds a response with the given status and body.
@@ -164,7 +167,7 @@ where
 /// # Panics
 /// Panics if `status` is not a valid HTTP status code.
 #[must_use]
-pub fn response_with(status: u16, body: impl Into<Bytes>) -> Answer {
+pub fn response_with(status: u16, body: impl Into<Bytes>) -> TestResponse {
     let mut response = Response::new(Full::new(body.into()).boxed());
     *response.status_mut() = StatusCode::from_u16(status).expect("invalid HTTP status code");
     response

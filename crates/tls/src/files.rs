@@ -40,16 +40,16 @@ pub(crate) struct PemPair {
 
 /// An error from loading a certificate or key. The message names the setting, the file and the problem.
 #[derive(Debug, thiserror::Error)]
-#[error("{section}.{setting} = {path}: {fault}")]
+#[error("{section}.{setting} = {path}: {kind}")]
 pub struct CertificateError {
     section: &'static str,
     setting: &'static str,
     path: PathBuf,
-    fault: Fault,
+    kind: CertificateErrorKind,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Fault {
+enum CertificateErrorKind {
     #[error("the file cannot be read: {0}")]
     Unreadable(io::Error),
     #[error("the file contains no PEM certificate")]
@@ -71,10 +71,10 @@ enum Fault {
 impl CertificateFiles {
     /// Reads both files using blocking I/O.
     pub(crate) fn read(&self) -> Result<PemPair, CertificateError> {
-        let certificate =
-            read(&self.certificate).map_err(|error| self.bad_certificate(Fault::Unreadable(error)))?;
-        let private_key =
-            read(&self.private_key).map_err(|error| self.bad_private_key(Fault::Unreadable(error)))?;
+        let certificate = read(&self.certificate)
+            .map_err(|error| self.bad_certificate(CertificateErrorKind::Unreadable(error)))?;
+        let private_key = read(&self.private_key)
+            .map_err(|error| self.bad_private_key(CertificateErrorKind::Unreadable(error)))?;
         Ok(PemPair { certificate, private_key })
     }
 
@@ -86,35 +86,36 @@ impl CertificateFiles {
     ) -> Result<(Arc<CertifiedKey>, Validity), CertificateError> {
         let chain: Vec<_> = CertificateDer::pem_slice_iter(&pair.certificate)
             .collect::<Result<_, _>>()
-            .map_err(|_| self.bad_certificate(Fault::NoCertificate))?;
-        let first = chain.first().ok_or_else(|| self.bad_certificate(Fault::NoCertificate))?;
-        let validity = Validity::of(first).map_err(|error| self.bad_certificate(Fault::Malformed(error)))?;
+            .map_err(|_| self.bad_certificate(CertificateErrorKind::NoCertificate))?;
+        let first = chain.first().ok_or_else(|| self.bad_certificate(CertificateErrorKind::NoCertificate))?;
+        let validity = Validity::of(first)
+            .map_err(|error| self.bad_certificate(CertificateErrorKind::Malformed(error)))?;
         if now > validity.end {
-            return Err(self.bad_certificate(Fault::Expired(validity.end)));
+            return Err(self.bad_certificate(CertificateErrorKind::Expired(validity.end)));
         }
         if now < validity.start {
-            return Err(self.bad_certificate(Fault::NotYetValid(validity.start)));
+            return Err(self.bad_certificate(CertificateErrorKind::NotYetValid(validity.start)));
         }
         let key = PrivateKeyDer::from_pem_slice(&pair.private_key)
-            .map_err(|_| self.bad_private_key(Fault::NoPrivateKey))?;
+            .map_err(|_| self.bad_private_key(CertificateErrorKind::NoPrivateKey))?;
         let certified = CertifiedKey::from_der(chain, key, &ring::default_provider());
         let certified = certified.map_err(|error| {
             self.bad_private_key(match error {
-                Error::InconsistentKeys(_) => Fault::Mismatch(self.certificate.clone()),
-                other => Fault::UnusableKey(other),
+                Error::InconsistentKeys(_) => CertificateErrorKind::Mismatch(self.certificate.clone()),
+                other => CertificateErrorKind::UnusableKey(other),
             })
         })?;
         Ok((Arc::new(certified), validity))
     }
 
-    fn bad_certificate(&self, fault: Fault) -> CertificateError {
+    fn bad_certificate(&self, kind: CertificateErrorKind) -> CertificateError {
         let path = self.certificate.clone();
-        CertificateError { section: self.section, setting: "certificate", path, fault }
+        CertificateError { section: self.section, setting: "certificate", path, kind }
     }
 
-    fn bad_private_key(&self, fault: Fault) -> CertificateError {
+    fn bad_private_key(&self, kind: CertificateErrorKind) -> CertificateError {
         let path = self.private_key.clone();
-        CertificateError { section: self.section, setting: "private_key", path, fault }
+        CertificateError { section: self.section, setting: "private_key", path, kind }
     }
 }
 

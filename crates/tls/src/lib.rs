@@ -10,6 +10,6 @@ mod validity;
 
 pub use self::{
     files::{CertificateError, CertificateFiles},
-    mutual::{AuthorityError, MutualTls},
+    mutual::{CaFileError, MutualTls},
     node_certificate::NodeCertificate,
 };

@@ -27,7 +27,7 @@ pub struct MutualTls {
 
 /// An error from loading the CA file.
 #[derive(Debug, thiserror::Error)]
-pub enum AuthorityError {
+pub enum CaFileError {
     #[error("{path}: the file cannot be read")]
     Unreadable {
         path: PathBuf,
@@ -35,24 +35,24 @@ pub enum AuthorityError {
         source: io::Error,
     },
     #[error("{path}: the file contains no PEM CA certificate")]
-    NoAuthority { path: PathBuf },
+    NoCertificate { path: PathBuf },
 }
 
 impl MutualTls {
-    /// Builds both configurations using blocking I/O. `authorities` is a PEM file with the CAs that sign node
+    /// Builds both configurations using blocking I/O. `ca_file` is a PEM file with the CAs that sign node
     /// certificates.
     ///
     /// # Errors
     /// Fails if the file cannot be read or contains no CA certificate.
-    pub fn new(certificate: Arc<NodeCertificate>, authorities: &Path) -> Result<Self, AuthorityError> {
-        let roots = Arc::new(read_authorities(authorities)?);
+    pub fn new(certificate: Arc<NodeCertificate>, ca_file: &Path) -> Result<Self, CaFileError> {
+        let roots = Arc::new(read_ca_file(ca_file)?);
         let provider = Arc::new(ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
-        let no_authority = |_| AuthorityError::NoAuthority { path: authorities.to_owned() };
+        let no_certificate = |_| CaFileError::NoCertificate { path: ca_file.to_owned() };
         let server = ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .expect("ring supports TLS 1.2 and 1.3")
-            .with_client_cert_verifier(verifier.map_err(no_authority)?)
+            .with_client_cert_verifier(verifier.map_err(no_certificate)?)
             .with_cert_resolver(certificate.clone());
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -63,14 +63,14 @@ impl MutualTls {
     }
 }
 
-fn read_authorities(path: &Path) -> Result<RootCertStore, AuthorityError> {
+fn read_ca_file(path: &Path) -> Result<RootCertStore, CaFileError> {
     let mut pem = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut pem));
-    read.map_err(|source| AuthorityError::Unreadable { path: path.to_owned(), source })?;
+    read.map_err(|source| CaFileError::Unreadable { path: path.to_owned(), source })?;
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
     if roots.is_empty() {
-        return Err(AuthorityError::NoAuthority { path: path.to_owned() });
+        return Err(CaFileError::NoCertificate { path: path.to_owned() });
     }
     Ok(roots)
 }

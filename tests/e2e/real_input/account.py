@@ -2,7 +2,7 @@
 for every event. Events are delivered to a webhook receiver that checks signatures with third-party libraries, and to
 Kinesis as emulated by moto.
 
-Usage: account.py PROGRAM PROTO_FOLDER NODE_MODULES WORK_FOLDER
+Usage: account.py BINARY PROTO_FOLDER NODE_MODULES WORK_FOLDER
 """
 
 import collections
@@ -25,7 +25,7 @@ from jsonschema import Draft7Validator
 from standardwebhooks import Webhook
 from twilio.request_validator import RequestValidator
 
-PROGRAM, PROTO, MODULES, WORK = (pathlib.Path(argument).resolve() for argument in sys.argv[1:5])
+BINARY, PROTO, MODULES, WORK = (pathlib.Path(argument).resolve() for argument in sys.argv[1:5])
 ROLE, EXTERNAL_ID = "arn:aws:iam::123456789012:role/events", "known-to-both"
 TWILIO_TOKEN = "0123456789abcdef0123456789abcdef"
 REPEATS = 6
@@ -52,13 +52,13 @@ class Node:
     def __init__(self, environment):
         self.directory = WORK / "data"
         self.environment = {**os.environ, **environment}
-        founding = [PROGRAM, "init", "--data-dir", self.directory]
-        subprocess.run(founding, env=self.environment, check=True, stdout=subprocess.DEVNULL)
+        init = [BINARY, "init", "--data-dir", self.directory]
+        subprocess.run(init, env=self.environment, check=True, stdout=subprocess.DEVNULL)
         self.start()
 
     def start(self):
         self.process = subprocess.Popen(
-            [PROGRAM, "serve", "--listen", "127.0.0.1:0", "--data-dir", self.directory],
+            [BINARY, "serve", "--listen", "127.0.0.1:0", "--data-dir", self.directory],
             env={**self.environment, "FANFARE_TELEMETRY__LOG_FORMAT": "json"},
             stderr=subprocess.PIPE,
             text=True,
@@ -89,7 +89,7 @@ class Receiver(http.server.BaseHTTPRequestHandler):
     webhook = None
     delivered = collections.Counter()
     bodies = {}
-    refused = []
+    rejected = []
     lock = threading.Lock()
 
     def do_POST(self):
@@ -103,7 +103,7 @@ class Receiver(http.server.BaseHTTPRequestHandler):
             status = 200
         except Exception as error:  # every failure must be seen by the test
             with self.lock:
-                self.refused.append(repr(error))
+                self.rejected.append(repr(error))
             status = 500
         if status == 200:
             event = json.loads(body)
@@ -132,11 +132,11 @@ def write_one_record_at_a_time():
 
     put_record, turn = Shard.put_record, threading.Lock()
 
-    def put_in_turn(shard, *record):
+    def put_with_lock(shard, *record):
         with turn:
             return put_record(shard, *record)
 
-    Shard.put_record = put_in_turn
+    Shard.put_record = put_with_lock
 
 
 def start_kinesis():
@@ -201,10 +201,10 @@ def check_same_events(place, found, published):
     )
 
 
-def eventually(what, look):
+def eventually(what, check):
     end = time.monotonic() + DEADLINE_S
     while True:
-        seen = look()
+        seen = check()
         if seen is True:
             return
         if time.monotonic() > end:
@@ -316,8 +316,8 @@ def publish_all(node, events, invalid):
             waiting = batch + waiting
             call.cancel()
             continue
-        answer = stub.PublishBatch(publisher_pb2.PublishBatchRequest(events=batch), metadata=node.metadata, timeout=30)
-        for event, result in zip(batch, answer.results, strict=True):
+        response = stub.PublishBatch(publisher_pb2.PublishBatchRequest(events=batch), metadata=node.metadata, timeout=30)
+        for event, result in zip(batch, response.results, strict=True):
             if event.id in invalid:
                 assert "SCHEMA_VIOLATION" in str(result.error), f"{event.id} was not rejected: {result}"
                 assert "violates its schema at" in result.error.message, f"the error has no JSON pointer: {result}"
@@ -336,8 +336,8 @@ def check_unknown_type(node):
 
     stub = publisher_pb2_grpc.PublisherServiceStub(grpc.insecure_channel(node.address))
     unknown = cloud_event("wrong", "no_such_event", {})
-    answer = stub.PublishBatch(publisher_pb2.PublishBatchRequest(events=[unknown]), metadata=node.metadata)
-    assert "EVENT_TYPE_UNKNOWN" in str(answer.results[0].error), answer
+    response = stub.PublishBatch(publisher_pb2.PublishBatchRequest(events=[unknown]), metadata=node.metadata)
+    assert "EVENT_TYPE_UNKNOWN" in str(response.results[0].error), response
 
 
 def check_stats(node, identifiers, expected):
@@ -397,7 +397,7 @@ def account_for_everything(node, client, endpoint, arn):
     check_unknown_type(node)
     check_stats(node, subscriptions, len(events))
 
-    assert not Receiver.refused, f"{len(Receiver.refused)} signatures were wrong: {Receiver.refused[:3]}"
+    assert not Receiver.rejected, f"{len(Receiver.rejected)} signatures were wrong: {Receiver.rejected[:3]}"
     check_same_events("webhook", Receiver.delivered, events)
     for identifier, name, payload in sources:
         received = Receiver.bodies[identifier]

@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Cluster, STARTED_WITHIN,
-    member::{Member, MemberLife},
+    member::{Member, MemberIncarnation},
 };
-use crate::{coverage, event::ACCOUNTS, node::PARTITIONS, receiver::Mood, retention::Retention};
+use crate::{coverage, event::ACCOUNTS, node::PARTITIONS, receiver::ReceiverMode, retention::Retention};
 
 /// The maximum number of faults per seed. Injection stops earlier once the seed has enough coverage.
 const FAULTS_MAX: usize = 10;
@@ -24,10 +24,17 @@ const FAULTS_MAX: usize = 10;
 const LEADER_WAIT_MS: u64 = 100;
 /// The simulated time within which a cluster must repair itself.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(20);
-/// Excludes [`Mood::Fixed`]. Two leaders may send the same event, so the receiver must not accept an event that it has
-/// previously rejected.
-const MOODS: [Mood; 7] =
-    [Mood::Well, Mood::Well, Mood::Shaky, Mood::Failing, Mood::Throttling, Mood::Hanging, Mood::Refusing];
+/// Excludes [`ReceiverMode::Fixed`]. Two leaders may send the same event, so the receiver must not accept an event that
+/// it has previously rejected.
+const RECEIVER_MODES: [ReceiverMode; 7] = [
+    ReceiverMode::Healthy,
+    ReceiverMode::Healthy,
+    ReceiverMode::Flaky,
+    ReceiverMode::Failing,
+    ReceiverMode::Throttling,
+    ReceiverMode::Hanging,
+    ReceiverMode::RefusingConnections,
+];
 
 /// A class of faults.
 #[derive(Clone, Copy)]
@@ -36,16 +43,16 @@ enum Fault {
     PowerLoss(usize),
     TornWrite,
     Transfer,
-    RestartInTurn,
+    RollingRestart,
     CrashBetween,
-    StayAway,
+    LongOutage,
     Replace,
     ClockJump,
     CutOff,
     CutOneWay,
     UncommittedTail,
     Delay,
-    Disturb,
+    UnreliableLinks,
     FailedCall,
     FullDisk,
     SlowDisk,
@@ -62,18 +69,18 @@ const FAULTS: [Fault; 24] = [
     Fault::PowerLoss(3),
     Fault::TornWrite,
     Fault::Transfer,
-    Fault::RestartInTurn,
+    Fault::RollingRestart,
     Fault::CrashBetween,
     Fault::CrashBetween,
-    Fault::StayAway,
-    Fault::StayAway,
+    Fault::LongOutage,
+    Fault::LongOutage,
     Fault::Replace,
     Fault::ClockJump,
     Fault::CutOff,
     Fault::CutOneWay,
     Fault::UncommittedTail,
     Fault::Delay,
-    Fault::Disturb,
+    Fault::UnreliableLinks,
     Fault::FailedCall,
     Fault::FullDisk,
     Fault::SlowDisk,
@@ -90,16 +97,16 @@ impl Fault {
             Self::PowerLoss(_) => "a power loss of all nodes dropped or tore an unsynced write",
             Self::TornWrite => "a write was torn",
             Self::Transfer => "a leader transferred leadership with appends in flight",
-            Self::RestartInTurn => "a rolling restart moved leadership",
+            Self::RollingRestart => "a rolling restart moved leadership",
             Self::CrashBetween => "a leader's only reachable follower was killed and restarted",
-            Self::StayAway => "a node needed a snapshot after a long outage",
+            Self::LongOutage => "a node needed a snapshot after a long outage",
             Self::Replace => "an empty node replaced a lost node",
             Self::ClockJump => "a leader ignored a jump of its wall clock",
             Self::CutOff => "a leader was isolated with appends in flight",
             Self::CutOneWay => "a one-way cut hit a leader with appends in flight",
             Self::UncommittedTail => "an uncommitted tail was truncated",
             Self::Delay => "slow links delayed an acknowledgement by more than a heartbeat",
-            Self::Disturb => "links dropped, duplicated and reordered messages",
+            Self::UnreliableLinks => "links dropped, duplicated and reordered messages",
             Self::FailedCall => "a disk operation failed with EIO",
             Self::FullDisk => "a full disk failed a write or a publish",
             Self::SlowDisk => "a slow disk delayed an acknowledgement by more than a heartbeat",
@@ -114,16 +121,16 @@ impl Fault {
             Self::PowerLoss(count) => processes::lose_power(injector, count).await,
             Self::TornWrite => processes::tear_write(injector).await,
             Self::Transfer => processes::transfer(injector).await,
-            Self::RestartInTurn => processes::restart_in_turn(injector).await,
+            Self::RollingRestart => processes::rolling_restart(injector).await,
             Self::CrashBetween => processes::crash_between(injector).await,
-            Self::StayAway => processes::stay_away(injector).await,
+            Self::LongOutage => processes::long_outage(injector).await,
             Self::Replace => processes::replace(injector).await,
             Self::ClockJump => Ok(processes::jump_clock(injector).await),
             Self::CutOff => Ok(links::cut_off(injector).await),
             Self::CutOneWay => Ok(links::cut_one_way(injector).await),
             Self::UncommittedTail => Ok(links::leave_uncommitted_tail(injector).await),
             Self::Delay => Ok(links::delay(injector).await),
-            Self::Disturb => Ok(links::disturb(injector).await),
+            Self::UnreliableLinks => Ok(links::make_unreliable(injector).await),
             Self::FailedCall => disks::fail_call(injector).await,
             Self::FullDisk => disks::fill(injector).await,
             Self::SlowDisk => Ok(disks::slow_down(injector).await),
@@ -146,8 +153,9 @@ impl<'a> Injector<'a> {
         let world = &self.cluster.world;
         for _ in (0..FAULTS_MAX).take_while(|_| !coverage::counts(world)) {
             self.pause(100, 1_500).await;
-            let mood = usize::try_from(world.dice.below(MOODS.len() as u64)).expect("few moods");
-            *self.cluster.mood.lock() = MOODS[mood];
+            let receiver_mode =
+                usize::try_from(world.rng.below(RECEIVER_MODES.len() as u64)).expect("few modes");
+            *self.cluster.receiver_mode.lock() = RECEIVER_MODES[receiver_mode];
             let fault = self.draw();
             world.trace.add(format_args!("fault: {}", fault.name()));
             let took_effect = fault.inject(self).await?;
@@ -159,9 +167,9 @@ impl<'a> Injector<'a> {
 
     fn draw(&self) -> Fault {
         let world = &self.cluster.world;
-        match FAULTS[usize::try_from(world.dice.below(FAULTS.len() as u64)).expect("few faults")] {
+        match FAULTS[usize::try_from(world.rng.below(FAULTS.len() as u64)).expect("few faults")] {
             // Without trimming, a node can always catch up from the log and never needs a snapshot.
-            Fault::StayAway if world.retention == Retention::Ample => Fault::ClockJump,
+            Fault::LongOutage if world.retention == Retention::Long => Fault::ClockJump,
             fault => fault,
         }
     }
@@ -169,16 +177,16 @@ impl<'a> Injector<'a> {
     /// Returns the index of the member to target, and whether it leads a partition with appends in flight. Prefers such
     /// a leader, and often waits briefly for one.
     async fn victim(&self) -> (usize, bool) {
-        let dice = &self.cluster.world.dice;
-        let first = usize::try_from(dice.below(self.cluster.members.len() as u64)).expect("few nodes");
-        let wait_ms = if dice.chance(60) { LEADER_WAIT_MS } else { 0 };
+        let rng = &self.cluster.world.rng;
+        let first = usize::try_from(rng.below(self.cluster.members.len() as u64)).expect("few nodes");
+        let wait_ms = if rng.chance(60) { LEADER_WAIT_MS } else { 0 };
         for _ in 0..wait_ms {
-            let mut places =
-                (0..self.cluster.members.len()).map(|place| (first + place) % self.cluster.members.len());
-            if let Some(place) =
-                places.find(|place| self.led_with_appends(&self.cluster.members[*place]).is_some())
+            let mut indexes = (0..self.cluster.members.len())
+                .map(|member_index| (first + member_index) % self.cluster.members.len());
+            if let Some(member_index) = indexes
+                .find(|member_index| self.led_with_appends(&self.cluster.members[*member_index]).is_some())
             {
-                return (place, true);
+                return (member_index, true);
             }
             sleep(Duration::from_millis(1)).await;
         }
@@ -199,8 +207,8 @@ impl<'a> Injector<'a> {
         self.cluster.world.calls.lock().late_ack >= Some(began)
     }
 
-    fn life(&self, place: usize) -> Arc<MemberLife> {
-        self.cluster.members[place].running().expect("all nodes should be running when a fault starts")
+    fn incarnation(&self, member_index: usize) -> Arc<MemberIncarnation> {
+        self.cluster.members[member_index].running().expect("all nodes should be running when a fault starts")
     }
 
     async fn start(&self, chosen: &[&Member]) -> anyhow::Result<()> {
@@ -226,12 +234,12 @@ impl<'a> Injector<'a> {
     }
 
     async fn pause(&self, from_ms: u64, to_ms: u64) {
-        sleep(Duration::from_millis(self.cluster.world.dice.between(from_ms, to_ms))).await;
+        sleep(Duration::from_millis(self.cluster.world.rng.between(from_ms, to_ms))).await;
     }
 }
 
 fn leads(member: &Member, partition: PartitionId) -> bool {
-    let partition = member.running().and_then(|life| life.node.directory.local(partition).ok());
+    let partition = member.running().and_then(|incarnation| incarnation.node.directory.local(partition).ok());
     partition.is_some_and(|partition| matches!(*partition.role().borrow(), Role::Leader { .. }))
 }
 

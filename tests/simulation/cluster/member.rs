@@ -28,7 +28,7 @@ pub(crate) struct Member {
     /// The node number, starting at 1. A replacement gets a new number.
     number: AtomicU64,
     machine: Mutex<Arc<Machine>>,
-    life: Mutex<Option<Arc<MemberLife>>>,
+    incarnation: Mutex<Option<Arc<MemberIncarnation>>>,
     /// How far the machine's wall clock is ahead of the true time. The offset survives restarts.
     clock_off_ms: AtomicI64,
     /// The clock of the running node. Each restart replaces it.
@@ -36,7 +36,7 @@ pub(crate) struct Member {
 }
 
 /// One run of a node, from startup until it stops or crashes.
-pub(crate) struct MemberLife {
+pub(crate) struct MemberIncarnation {
     pub(super) number: u64,
     pub(super) node: Node,
     pub(super) power: Arc<Power>,
@@ -50,7 +50,7 @@ impl Member {
         Self {
             number,
             machine: Mutex::default(),
-            life: Mutex::default(),
+            incarnation: Mutex::default(),
             clock_off_ms: AtomicI64::new(0),
             clock: Mutex::default(),
         }
@@ -77,23 +77,23 @@ impl Member {
     /// Sets the wall clock `off_ms` ahead of the true time.
     pub(super) fn set_clock(&self, off_ms: i64) {
         let before_ms = self.clock_off_ms.swap(off_ms, Ordering::Relaxed);
-        if let Some(life) = self.running() {
-            life.simulation.clock().jump_ms(off_ms - before_ms);
+        if let Some(incarnation) = self.running() {
+            incarnation.simulation.clock().jump_ms(off_ms - before_ms);
         }
     }
 
     /// Returns `None` while the node is down or starting.
-    pub(super) fn running(&self) -> Option<Arc<MemberLife>> {
-        self.life.lock().clone()
+    pub(super) fn running(&self) -> Option<Arc<MemberIncarnation>> {
+        self.incarnation.lock().clone()
     }
 
     /// Returns once the node is ready, which requires a quorum.
     pub(super) async fn start(&self, cluster: &Cluster) -> anyhow::Result<()> {
         let (world, network, number) = (cluster.world.clone(), cluster.network.clone(), self.number());
-        let power = Arc::new(Power::with(move || network.bury(number)));
+        let power = Arc::new(Power::with(move || network.kill(number)));
         let machine = self.machine();
         let disk = SimulatedDisk::new(world.clone(), machine.clone(), power.clone());
-        let simulation = Simulation::new(world.dice.next());
+        let simulation = Simulation::new(world.rng.next());
         let started_ms = i64::try_from(world.trace.now_us() / 1_000).expect("a short simulation");
         simulation.clock().jump_ms(started_ms + self.clock_off_ms.load(Ordering::Relaxed));
         let clock = Arc::new(MajorityClock::new(simulation.clock()));
@@ -107,7 +107,7 @@ impl Member {
                 node: number,
                 world: world.clone(),
                 power: power.clone(),
-                mood: cluster.mood.clone(),
+                receiver_mode: cluster.receiver_mode.clone(),
                 tasks: cluster.tasks.clone(),
             },
             environment: Environment::simulated(&simulation).with_clock(clock),
@@ -115,23 +115,30 @@ impl Member {
             world,
         };
         let node = parts.start().await?;
-        *self.life.lock() = Some(Arc::new(MemberLife { number, node, power, disk, simulation }));
+        *self.incarnation.lock() =
+            Some(Arc::new(MemberIncarnation { number, node, power, disk, simulation }));
         Ok(())
     }
 
     /// Stops or crashes the node as `end` specifies. The next run starts from the disk's state at that point.
     pub(super) async fn end(&self, cluster: &Cluster, end: End) -> anyhow::Result<()> {
-        let Some(life) = self.life.lock().take() else { return Ok(()) };
+        let Some(incarnation) = self.incarnation.lock().take() else { return Ok(()) };
         *self.clock.lock() = None;
         if end == End::Stop {
-            let stopped = timeout(ENDED_WITHIN, life.node.shutdown()).await;
-            anyhow::ensure!(stopped.is_ok(), "node {} did not stop within {ENDED_WITHIN:?}", life.number);
+            let stopped = timeout(ENDED_WITHIN, incarnation.node.shutdown()).await;
+            anyhow::ensure!(
+                stopped.is_ok(),
+                "node {} did not stop within {ENDED_WITHIN:?}",
+                incarnation.number
+            );
         }
-        life.disk.end_now(end.clone());
-        life.disk.hand_over();
+        incarnation.disk.end_now(end.clone());
+        incarnation.disk.save_to_machine();
         if end != End::Stop {
             // A crashed node's tasks keep running until they are stopped, but its disk and links are disconnected.
-            cluster.tasks.spawn(async move { drop(timeout(ENDED_WITHIN, life.node.shutdown()).await) });
+            cluster
+                .tasks
+                .spawn(async move { drop(timeout(ENDED_WITHIN, incarnation.node.shutdown()).await) });
         }
         cluster.ends.lock().push(end);
         Ok(())

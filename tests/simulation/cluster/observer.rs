@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Cluster,
-    member::{Member, MemberLife},
+    member::{Member, MemberIncarnation},
 };
 use crate::{
     invariants::{
@@ -31,10 +31,10 @@ impl Cluster {
         let mut seen = SeenReplicas::new();
         loop {
             let mut acting: BTreeMap<Group, Vec<u64>> = BTreeMap::new();
-            for life in self.members.iter().filter_map(Member::running) {
+            for incarnation in self.members.iter().filter_map(Member::running) {
                 // The state of a crashed node is meaningless.
-                if !life.power.is_off() {
-                    self.sample(&life, &mut seen, &mut acting);
+                if !incarnation.power.is_off() {
+                    self.sample(&incarnation, &mut seen, &mut acting);
                 }
             }
             for (group, nodes) in acting {
@@ -44,14 +44,19 @@ impl Cluster {
         }
     }
 
-    fn sample(&self, life: &MemberLife, seen: &mut SeenReplicas, acting: &mut BTreeMap<Group, Vec<u64>>) {
-        let (node, catalog) = (life.number, &life.node.catalog);
+    fn sample(
+        &self,
+        incarnation: &MemberIncarnation,
+        seen: &mut SeenReplicas,
+        acting: &mut BTreeMap<Group, Vec<u64>>,
+    ) {
+        let (node, catalog) = (incarnation.number, &incarnation.node.catalog);
         self.elect(None, *catalog.role().borrow(), node);
         if catalog.leads() {
             acting.entry(None).or_default().push(node);
         }
         for id in partitions() {
-            let Ok(partition) = life.node.directory.local(id) else { continue };
+            let Ok(partition) = incarnation.node.directory.local(id) else { continue };
             let role = partition.role();
             let now = *role.borrow();
             self.elect(Some(id), now, node);

@@ -20,7 +20,7 @@ pub(crate) fn check_all(
     for name in due {
         let event = ledger.event(route, *name);
         let is_settled = event.is_accepted() || event.is_purged || dead_letters.contains_key(name);
-        ensure!(is_settled, "{} never received {name}, which is {:?}", route.path, event.fate);
+        ensure!(is_settled, "{} never received {name}, which is {:?}", route.path, event.status);
     }
     Ok(())
 }
@@ -34,30 +34,30 @@ pub(crate) fn check_undelivered(
 ) -> anyhow::Result<()> {
     for (name, reason) in dead_letters {
         let Some(confirmed_in) = ledger.event(route, *name).confirmed_in else { continue };
-        let is_excused = *reason == "retention" && ledger.may_be_forgotten(confirmed_in);
-        ensure!(is_excused, "{} accepted {name}, which was also dead-lettered: {reason}", route.path);
+        let is_allowed = *reason == "retention" && ledger.may_be_forgotten(confirmed_in);
+        ensure!(is_allowed, "{} accepted {name}, which was also dead-lettered: {reason}", route.path);
     }
     Ok(())
 }
 
-/// Checks that the reason in `letter` really applies to the event `name`.
+/// Checks that the reason in `dead_letter` really applies to the event `name`.
 pub(crate) fn check_reason(
     ledger: &Ledger,
     route: Route,
     name: EventName,
-    letter: &DeadLetter,
+    dead_letter: &DeadLetter,
     retention: Retention,
 ) -> anyhow::Result<()> {
     let rejections = ledger.event(route, name).rejections;
-    let age_ms = letter.time.0.saturating_sub(letter.append_time.0);
-    let is_true = match letter.reason {
+    let age_ms = dead_letter.time.0.saturating_sub(dead_letter.append_time.0);
+    let is_true = match dead_letter.reason {
         "rejected" => rejections > 0,
         "retention" => retention.overtakes(age_ms),
         _ => false,
     };
     ensure!(
         is_true,
-        "{} dead-lettered {name} without a valid reason: {rejections} rejections, {age_ms} ms, {letter:?}",
+        "{} dead-lettered {name} without a valid reason: {rejections} rejections, {age_ms} ms, {dead_letter:?}",
         route.path
     );
     Ok(())
@@ -66,16 +66,18 @@ pub(crate) fn check_reason(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ledger::Answer, setup::ROUTES};
+    use crate::{ledger::Outcome, setup::ROUTES};
 
     /// No planted bug exercises this check, because the ordering check fails first on the key's next event.
     #[test]
     fn detects_missing_last_event_of_key() {
         let events = [0, 1].map(|number| EventName { account: 0, key: 0, number });
         let (mut ledger, route) = (Ledger::default(), ROUTES[0]);
-        for (event, answer) in events.into_iter().zip([Answer::Accepted { heard: true }, Answer::Failed]) {
+        for (event, outcome) in
+            events.into_iter().zip([Outcome::Accepted { confirmed: true }, Outcome::Failed])
+        {
             ledger.request(route, &[event], 1);
-            ledger.answered(route, &[event], 1, answer);
+            ledger.record_response(route, &[event], 1, outcome);
         }
         check_all(&ledger, route, &events, &DeadLetters::from([(events[1], "rejected")])).unwrap();
         let missed = check_all(&ledger, route, &events, &DeadLetters::new()).unwrap_err();

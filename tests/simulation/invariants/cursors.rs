@@ -69,7 +69,7 @@ pub(crate) fn settled_below(frontier: Offset, attachment: &Attachment, record: O
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ledger::Answer, setup::ROUTES};
+    use crate::{ledger::Outcome, setup::ROUTES};
 
     #[test]
     fn detects_cursor_that_passes_event_before_delivery() {
@@ -79,7 +79,7 @@ mod tests {
         offsets.put(name, (0, 0)).unwrap();
         cursors.advance(route, 0, 1, &offsets, &ledger).unwrap();
         ledger.request(route, &[name], 1);
-        ledger.answered(route, &[name], 1, Answer::Accepted { heard: true });
+        ledger.record_response(route, &[name], 1, Outcome::Accepted { confirmed: true });
         assert!(cursors.check_undelivered(&ledger, route, &DeadLetters::new()).is_err());
         cursors.check_undelivered(&ledger, route, &DeadLetters::from([(name, "retention")])).unwrap();
         assert!(cursors.advance(route, 0, 0, &offsets, &ledger).is_err());

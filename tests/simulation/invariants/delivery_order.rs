@@ -3,7 +3,7 @@
 
 use anyhow::ensure;
 
-use crate::ledger::{Arrival, Fate};
+use crate::ledger::{Arrival, DeliveryStatus};
 
 pub(crate) fn check(arrival: &Arrival) -> anyhow::Result<()> {
     let Arrival { path, name, newest_of_key, first_of_key, before, .. } = *arrival;
@@ -12,7 +12,8 @@ pub(crate) fn check(arrival: &Arrival) -> anyhow::Result<()> {
         ensure!(!is_overtaken, "{path} got the dead letter {name} after {newest_of_key:?} of the same key");
         return Ok(());
     }
-    let is_in_order = !is_overtaken && name.number >= first_of_key && before.fate != Fate::Passed;
+    let is_in_order =
+        !is_overtaken && name.number >= first_of_key && before.status != DeliveryStatus::Skipped;
     ensure!(is_in_order, "{path} got {name} after {newest_of_key:?} of the same key");
     Ok(())
 }

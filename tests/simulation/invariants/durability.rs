@@ -6,13 +6,13 @@ use anyhow::{bail, ensure};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    event::{Place, SeenEvent},
+    event::{EventPosition, SeenEvent},
     retention::Retention,
 };
 
-pub(crate) fn check_bytes(event: &SeenEvent, place: Place) -> anyhow::Result<()> {
+pub(crate) fn check_bytes(event: &SeenEvent, position: EventPosition) -> anyhow::Result<()> {
     let name = event.name;
-    ensure!(event.hash == xxh3_64(&name.encode()), "the content at {place:?} does not match {name}");
+    ensure!(event.hash == xxh3_64(&name.encode()), "the content at {position:?} does not match {name}");
     Ok(())
 }
 

@@ -4,40 +4,46 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{bail, ensure};
 
-use crate::event::{EventName, Place};
+use crate::event::{EventName, EventPosition};
 
 /// The position of each event that was acknowledged or read.
 #[derive(Default)]
 pub(crate) struct Identities {
-    places: BTreeMap<EventName, Place>,
+    positions: BTreeMap<EventName, EventPosition>,
     acknowledged_as_new: BTreeSet<EventName>,
 }
 
 impl Identities {
-    pub(crate) fn places(&self) -> &BTreeMap<EventName, Place> {
-        &self.places
+    pub(crate) fn positions(&self) -> &BTreeMap<EventName, EventPosition> {
+        &self.positions
     }
 
-    pub(crate) fn acknowledge_as_new(&mut self, name: EventName, place: Place) -> anyhow::Result<()> {
+    pub(crate) fn acknowledge_as_new(
+        &mut self,
+        name: EventName,
+        position: EventPosition,
+    ) -> anyhow::Result<()> {
         ensure!(
             self.acknowledged_as_new.insert(name),
-            "{name} was acknowledged as new a second time, at {place:?}"
+            "{name} was acknowledged as new a second time, at {position:?}"
         );
         Ok(())
     }
 
-    pub(crate) fn put(&mut self, name: EventName, place: Place) -> anyhow::Result<()> {
-        match self.places.insert(name, place) {
-            Some(first) if first != place => bail!("{name} is stored twice, at {first:?} and {place:?}"),
+    pub(crate) fn put(&mut self, name: EventName, position: EventPosition) -> anyhow::Result<()> {
+        match self.positions.insert(name, position) {
+            Some(first) if first != position => {
+                bail!("{name} is stored twice, at {first:?} and {position:?}")
+            }
             _ => Ok(()),
         }
     }
 
     /// Checks that a conflict on the ID of `name` reports the position of the original event.
-    pub(crate) fn check_conflict(&self, name: EventName, place: Place) -> anyhow::Result<()> {
+    pub(crate) fn check_conflict(&self, name: EventName, position: EventPosition) -> anyhow::Result<()> {
         ensure!(
-            self.places.get(&name) == Some(&place),
-            "a conflict reports {name} at {place:?}, but it was never stored there"
+            self.positions.get(&name) == Some(&position),
+            "a conflict reports {name} at {position:?}, but it was never stored there"
         );
         Ok(())
     }

@@ -13,7 +13,7 @@ use crate::ledger::Arrival;
 pub(crate) type Group = Option<PartitionId>;
 
 /// A request that was sent just before a failover arrives within this time.
-const TAKEN_OVER_FOR: Duration = Duration::from_millis(20);
+const TAKEOVER_GRACE: Duration = Duration::from_millis(20);
 
 /// A leader that holds a valid lease for its partition.
 pub(crate) struct ActingLeader {
@@ -64,7 +64,7 @@ impl Leaders {
     /// Checks that `node` did not deliver an event of `partition` while another node was its established leader.
     pub(crate) fn check_sender(&self, node: u64, partition: u16, arrival: &Arrival) -> anyhow::Result<()> {
         let is_other = |leader: &&ActingLeader| {
-            leader.node != node && leader.since.elapsed() > TAKEN_OVER_FOR && leader.may_act()
+            leader.node != node && leader.since.elapsed() > TAKEOVER_GRACE && leader.may_act()
         };
         let Some(leader) = self.acting.get(&PartitionId::events(partition)).filter(is_other) else {
             return Ok(());

@@ -5,18 +5,18 @@ use std::{collections::BTreeMap, ops::Range};
 use anyhow::{bail, ensure};
 use fanfare_partition::Positions;
 
-use crate::event::{EventName, Place};
+use crate::event::{EventName, EventPosition};
 
 /// The event at each position that was acknowledged or read.
 #[derive(Default)]
 pub(crate) struct Offsets {
-    events: BTreeMap<Place, EventName>,
+    events: BTreeMap<EventPosition, EventName>,
 }
 
 impl Offsets {
-    pub(crate) fn put(&mut self, name: EventName, place: Place) -> anyhow::Result<()> {
-        match self.events.insert(place, name) {
-            Some(other) if other != name => bail!("{place:?} holds {name} but previously held {other}"),
+    pub(crate) fn put(&mut self, name: EventName, position: EventPosition) -> anyhow::Result<()> {
+        match self.events.insert(position, name) {
+            Some(other) if other != name => bail!("{position:?} holds {name} but previously held {other}"),
             _ => Ok(()),
         }
     }
@@ -32,8 +32,8 @@ impl Offsets {
     }
 }
 
-pub(crate) fn check_retained(place: Place, log_start: u64) -> anyhow::Result<()> {
-    ensure!(place.1 >= log_start, "{place:?} is below the start of the log, {log_start}");
+pub(crate) fn check_retained(position: EventPosition, log_start: u64) -> anyhow::Result<()> {
+    ensure!(position.1 >= log_start, "{position:?} is below the start of the log, {log_start}");
     Ok(())
 }
 

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
     use crate::{
         event::EventName,
-        ledger::{Answer, Ledger},
+        ledger::{Ledger, Outcome},
         setup::ROUTES,
     };
 
@@ -56,7 +56,7 @@ mod tests {
             (0..).take(count).try_for_each(|number| {
                 let events = [EventName { account: 0, key: 0, number }];
                 let arrival = ledger.request(route, &events, tenure)[0];
-                ledger.answered(route, &events, tenure, Answer::Accepted { heard: true });
+                ledger.record_response(route, &events, tenure, Outcome::Accepted { confirmed: true });
                 repeats.add(&arrival)
             })
         };

@@ -12,22 +12,22 @@ fn event(key: u32, number: u32) -> EventName {
 /// second is accepted. A kill then causes the latest event of each key to be redelivered.
 fn ledger() -> Ledger {
     let rows = [
-        (1, event(1, 0), Answer::Accepted),
-        (1, event(2, 0), Answer::Rejected),
-        (1, event(1, 1), Answer::Failed),
-        (1, event(1, 1), Answer::Accepted),
-        (1, event(2, 0), Answer::Rejected),
-        (1, event(2, 1), Answer::Accepted),
-        (2, event(1, 1), Answer::Accepted),
-        (2, event(2, 1), Answer::AcceptedUnconfirmed),
-        (2, event(2, 1), Answer::Accepted),
-        (2, event(1, 2), Answer::Accepted),
+        (1, event(1, 0), Outcome::Accepted),
+        (1, event(2, 0), Outcome::Rejected),
+        (1, event(1, 1), Outcome::Failed),
+        (1, event(1, 1), Outcome::Accepted),
+        (1, event(2, 0), Outcome::Rejected),
+        (1, event(2, 1), Outcome::Accepted),
+        (2, event(1, 1), Outcome::Accepted),
+        (2, event(2, 1), Outcome::AcceptedUnconfirmed),
+        (2, event(2, 1), Outcome::Accepted),
+        (2, event(1, 2), Outcome::Accepted),
     ];
-    let receipts = (0..).zip(rows).map(|(at, (life, event, answer))| Receipt {
+    let receipts = (0..).zip(rows).map(|(at, (incarnation, event, outcome))| Receipt {
         event,
         at: Duration::from_secs(at),
-        life,
-        answer,
+        incarnation,
+        outcome,
     });
     Ledger { receipts: receipts.collect(), requests: 10 }
 }
@@ -47,8 +47,8 @@ fn silence(acknowledged: u64, complete: u64) -> Silence {
 }
 
 #[track_caller]
-fn assert_found<T: fmt::Debug>(found: anyhow::Result<T>, expected: &str) {
-    let text = found.expect_err("the check should reject the modified ledger").to_string();
+fn assert_violation<T: fmt::Debug>(result: anyhow::Result<T>, expected: &str) {
+    let text = result.expect_err("the check should reject the modified ledger").to_string();
     assert!(text.contains(expected), "{text}");
 }
 
@@ -67,11 +67,11 @@ fn correct_ledger_passes_every_check() {
 fn detects_skipped_and_unpublished_events() {
     let mut skipped = ledger();
     skipped.receipts.pop();
-    assert_found(skipped.check_complete(&published(), &dead_letters()), "skipped, first 1-2");
-    assert_found(ledger().check_complete(&published(), &BTreeSet::new()), "skipped, first 2-0");
+    assert_violation(skipped.check_complete(&published(), &dead_letters()), "skipped, first 1-2");
+    assert_violation(ledger().check_complete(&published(), &BTreeSet::new()), "skipped, first 2-0");
     let mut known = published();
     known.remove(&event(1, 0));
-    assert_found(ledger().check_complete(&known, &dead_letters()), "not published");
+    assert_violation(ledger().check_complete(&known, &dead_letters()), "not published");
 }
 
 #[test]
@@ -79,39 +79,42 @@ fn detects_out_of_order_delivery() {
     let mut swapped = ledger();
     swapped.receipts[0].event = event(1, 1);
     swapped.receipts[3].event = event(1, 0);
-    assert_found(swapped.check_order(), "1-0 was accepted after");
+    assert_violation(swapped.check_order(), "1-0 was accepted after");
 }
 
 #[test]
 fn detects_incorrect_dead_letters() {
     let with = |extra| dead_letters().into_iter().chain([extra]).collect();
-    assert_found(ledger().check_dead_letters(&with(event(1, 0))), "1-0 was delivered and is a dead letter");
-    assert_found(ledger().check_dead_letters(&with(event(1, 9))), "never rejected");
-    assert_found(ledger().check_dead_letters(&BTreeSet::new()), "not dead-lettered");
+    assert_violation(
+        ledger().check_dead_letters(&with(event(1, 0))),
+        "1-0 was delivered and is a dead letter",
+    );
+    assert_violation(ledger().check_dead_letters(&with(event(1, 9))), "never rejected");
+    assert_violation(ledger().check_dead_letters(&BTreeSet::new()), "not dead-lettered");
 }
 
 #[test]
 fn detects_redelivery_beyond_window_or_without_kill() {
-    assert_found(ledger().check_repeats(WINDOW - 1), "2 events were redelivered");
+    assert_violation(ledger().check_repeats(WINDOW - 1), "2 events were redelivered");
     let mut repeated = ledger();
     repeated.receipts[9].event = event(1, 1);
-    assert_found(repeated.check_repeats(WINDOW), "1-1 was redelivered without a kill");
+    assert_violation(repeated.check_repeats(WINDOW), "1-1 was redelivered without a kill");
 }
 
 #[test]
 fn late_response_allows_retry_but_counts_towards_window() {
     let mut late = ledger();
-    late.receipts[7].answer = Answer::AcceptedLate;
-    late.receipts[3].answer = Answer::AcceptedLate;
+    late.receipts[7].outcome = Outcome::AcceptedLate;
+    late.receipts[3].outcome = Outcome::AcceptedLate;
     assert_eq!(late.check_repeats(WINDOW).unwrap(), 2);
-    assert_found(late.check_repeats(WINDOW - 1), "2 events were redelivered");
+    assert_violation(late.check_repeats(WINDOW - 1), "2 events were redelivered");
 }
 
 #[test]
 fn detects_delivery_while_paused() {
-    assert_found(ledger().check_silences(&[silence(8, 9)], &BTreeMap::new()), "arrived during");
+    assert_violation(ledger().check_silences(&[silence(8, 9)], &BTreeMap::new()), "arrived during");
     let new = [(event(1, 2), Duration::from_millis(8_500))].into();
-    assert_found(ledger().check_silences(&[silence(8, 10)], &new), "number: 2");
+    assert_violation(ledger().check_silences(&[silence(8, 10)], &new), "number: 2");
 }
 
 #[test]

@@ -24,9 +24,9 @@ const BALLAST: &str = "ballast";
 const ROUNDING_BYTES_MAX: u64 = 1 << 20;
 /// How long unmounting may take after the last process using the volume has exited.
 const UNMOUNT_DEADLINE: Duration = Duration::from_secs(10);
-/// A slow disk alternates between being frozen for `SLOW` and accepting writes for `BETWEEN`.
-const SLOW: Duration = Duration::from_millis(300);
-const BETWEEN: Duration = Duration::from_millis(20);
+/// A slow disk alternates between being frozen for `FROZEN` and accepting writes for `THAWED`.
+const FROZEN: Duration = Duration::from_millis(300);
+const THAWED: Duration = Duration::from_millis(20);
 
 /// A mounted file system. The type is ext4 unless `FANFARE_FAULTS_FILESYSTEM` is set.
 pub struct Volume {
@@ -101,10 +101,10 @@ impl Volume {
     #[must_use]
     pub fn has_lost_writes(&self) -> bool {
         let marker = self.mount_point.join(UNSYNCED);
-        let is_there = fs::read(&marker).is_ok_and(|bytes| bytes == UNSYNCED.repeat(1000).into_bytes());
+        let survived = fs::read(&marker).is_ok_and(|bytes| bytes == UNSYNCED.repeat(1000).into_bytes());
         // The file may not exist at all.
         fs::remove_file(marker).ok();
-        !is_there
+        !survived
     }
 
     /// Makes every write to the device, and any sync that waits for it, fail with EIO until [`Self::restore_writes`].
@@ -128,8 +128,8 @@ impl Volume {
         let ballast = ballast.to_str().context("the path is not valid UTF-8")?;
         // The node keeps writing, so this may request more than is free. In that case `fallocate` still allocates all
         // the remaining space before it fails.
-        let taken_bytes = self.free_bytes()?.saturating_sub(left_bytes);
-        run("fallocate", &["--length", &taken_bytes.to_string(), ballast]).ok();
+        let ballast_bytes = self.free_bytes()?.saturating_sub(left_bytes);
+        run("fallocate", &["--length", &ballast_bytes.to_string(), ballast]).ok();
         let left = self.free_bytes()?;
         ensure!(left <= left_bytes + ROUNDING_BYTES_MAX, "{left} bytes are left");
         Ok(())
@@ -158,9 +158,9 @@ impl Volume {
 
     /// Delays writes by up to 300 ms for the next `time`.
     pub async fn slow_down(&self, time: Duration) -> anyhow::Result<()> {
-        for _ in 0..time.as_millis() / (SLOW + BETWEEN).as_millis() {
-            self.stall(SLOW).await?;
-            sleep(BETWEEN).await;
+        for _ in 0..time.as_millis() / (FROZEN + THAWED).as_millis() {
+            self.stall(FROZEN).await?;
+            sleep(THAWED).await;
         }
         Ok(())
     }

@@ -6,8 +6,8 @@ use tokio::time::sleep;
 
 use super::http::Connection;
 use crate::{
-    dice::Dice,
-    ledger::{Answer, EventName},
+    ledger::{EventName, Outcome},
+    rng::SharedRng,
 };
 
 /// The key whose events [`Behaviour::Rejects`] always rejects.
@@ -51,19 +51,19 @@ impl Behaviour {
         self == Self::Rejects && event.key == REJECTED_KEY
     }
 
-    pub(super) fn reply(self, events: &[EventName], at: Duration, dice: &Dice) -> Reply {
+    pub(super) fn reply(self, events: &[EventName], at: Duration, rng: &SharedRng) -> Reply {
         match self {
-            Self::Slow => Reply::Late { after: Duration::from_millis(10 + dice.below(91)) },
+            Self::Slow => Reply::Late { after: Duration::from_millis(10 + rng.below(91)) },
             Self::LargeResponse => Reply::Large,
-            Self::Unavailable if dice.happens(50) => Reply::Fail { status: 503 },
-            Self::Hangs if dice.happens(3) => Reply::Hang,
-            Self::Drips => Reply::Drip { way: dice.below(4) },
-            Self::Resets if dice.happens(20) => Reply::Reset { takes: dice.happens(50) },
-            Self::Lies if dice.happens(30) => Reply::Lie,
-            Self::AcceptsBatches if dice.happens(20) => Reply::Fail { status: 503 },
+            Self::Unavailable if rng.chance(50) => Reply::Fail { status: 503 },
+            Self::Hangs if rng.chance(3) => Reply::Hang,
+            Self::Drips => Reply::Drip { variant: rng.below(4) },
+            Self::Resets if rng.chance(20) => Reply::Reset { accepts: rng.chance(50) },
+            Self::Lies if rng.chance(30) => Reply::Lie,
+            Self::AcceptsBatches if rng.chance(20) => Reply::Fail { status: 503 },
             Self::Rejects if at.as_secs() % 10 == 9 => Reply::Fail { status: 410 },
             Self::Rejects if events.iter().any(|event| self.always_rejects(*event)) => Reply::Reject,
-            _ => Reply::Take,
+            _ => Reply::Accept,
         }
     }
 }
@@ -71,32 +71,34 @@ impl Behaviour {
 /// The reply to one request.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Reply {
-    Take,
+    Accept,
     Late { after: Duration },
     Large,
-    Drip { way: u64 },
+    Drip { variant: u64 },
     Lie,
     Fail { status: u16 },
     Reject,
     Throttle,
     Hang,
-    Reset { takes: bool },
+    Reset { accepts: bool },
 }
 
 impl Reply {
-    pub(super) fn answer(self) -> Answer {
+    pub(super) fn outcome(self) -> Outcome {
         match self {
-            Self::Take | Self::Late { .. } | Self::Large | Self::Drip { .. } => Answer::Accepted,
-            Self::Lie | Self::Reset { takes: true } => Answer::AcceptedUnconfirmed,
-            Self::Reject => Answer::Rejected,
-            Self::Fail { .. } | Self::Throttle | Self::Hang | Self::Reset { takes: false } => Answer::Failed,
+            Self::Accept | Self::Late { .. } | Self::Large | Self::Drip { .. } => Outcome::Accepted,
+            Self::Lie | Self::Reset { accepts: true } => Outcome::AcceptedUnconfirmed,
+            Self::Reject => Outcome::Rejected,
+            Self::Fail { .. } | Self::Throttle | Self::Hang | Self::Reset { accepts: false } => {
+                Outcome::Failed
+            }
         }
     }
 
     /// Sends the response. Returns `true` if the connection can be reused.
-    pub(super) async fn send(self, connection: &mut Connection, dice: &Dice) -> anyhow::Result<bool> {
+    pub(super) async fn send(self, connection: &mut Connection, rng: &SharedRng) -> anyhow::Result<bool> {
         match self {
-            Self::Take => connection.status(200, "").await?,
+            Self::Accept => connection.status(200, "").await?,
             Self::Late { after } => {
                 sleep(after).await;
                 connection.status(200, "").await?;
@@ -106,7 +108,7 @@ impl Reply {
                 connection.write(head.as_bytes()).await?;
                 connection.write(&vec![b'x'; LARGE_RESPONSE_BYTES]).await?;
             }
-            Self::Drip { way } => return drip(connection, way, dice).await,
+            Self::Drip { variant } => return drip(connection, variant, rng).await,
             Self::Lie => connection.status(500, "").await?,
             Self::Fail { status } => connection.status(status, "").await?,
             Self::Reject => connection.status(422, "").await?,
@@ -125,8 +127,8 @@ impl Reply {
 }
 
 /// Sends a success response in fragments. Returns `true` if the connection can be reused.
-async fn drip(connection: &mut Connection, way: u64, dice: &Dice) -> anyhow::Result<bool> {
-    let (answer, is_kept) = match way {
+async fn drip(connection: &mut Connection, variant: u64, rng: &SharedRng) -> anyhow::Result<bool> {
+    let (response, keep_alive) = match variant {
         0 => (
             "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\n\
              HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok",
@@ -140,12 +142,12 @@ async fn drip(connection: &mut Connection, way: u64, dice: &Dice) -> anyhow::Res
         2 => ("HTTP/1.0 200 OK\r\nserver: old\r\n\r\nuntil the end", false),
         _ => ("HTTP/1.1 204 No Content\r\nx-empty:\r\n\r\n", true),
     };
-    let mut rest = answer.as_bytes();
+    let mut rest = response.as_bytes();
     while !rest.is_empty() {
-        let piece = rest.len().min(usize::try_from(1 + dice.below(40))?);
+        let piece = rest.len().min(usize::try_from(1 + rng.below(40))?);
         connection.write(&rest[..piece]).await?;
         rest = &rest[piece..];
         sleep(DRIP).await;
     }
-    Ok(is_kept)
+    Ok(keep_alive)
 }

@@ -93,7 +93,7 @@ fn attempt(id: &str, second: u64, owner: u8, outcome: AttemptOutcome) -> Attempt
         duration_us: 1,
         status: 0,
         failure: String::new(),
-        answer: String::new(),
+        response_body: String::new(),
         omitted: 0,
     }
 }
@@ -105,7 +105,7 @@ async fn filled() -> Partition {
     for second in 0..80 {
         clock.advance_ms(at(second).0 - clock.unix_ms());
         let large = AttemptRecord {
-            answer: "x".repeat(128 << 10),
+            response_body: "x".repeat(128 << 10),
             ..attempt(&second.to_string(), second, 1, Delivered)
         };
         let rare = match second {
@@ -177,7 +177,7 @@ async fn rare_attempts_are_found_within_the_budget_of_one_page() {
 fn filter_matches_decoded_attempts_without_prefiltering() {
     let filter = AttemptFilter::new(Some(route(1).subscription), None, None, &[Retry]);
     let attempts = [attempt("a", 0, 1, Retry), attempt("a", 0, 2, Retry), attempt("a", 0, 1, Delivered)];
-    assert_eq!(attempts.map(|attempt| filter.chooses(&attempt)), [true, false, false]);
+    assert_eq!(attempts.map(|attempt| filter.matches(&attempt)), [true, false, false]);
 }
 
 #[test]

@@ -93,11 +93,12 @@ impl Parser {
                 mask.push(field.name().to_owned());
                 continue;
             }
-            let rival = field
+            let conflicting = field
                 .containing_oneof()
                 .and_then(|oneof| oneof.fields().find(|other| message.has_field(other)));
-            if let Some(rival) = rival {
-                let problem = format!("cannot be combined with {}: send only one of them", rival.json_name());
+            if let Some(conflicting) = conflicting {
+                let problem =
+                    format!("cannot be combined with {}: send only one of them", conflicting.json_name());
                 return Err(FieldError::new(&path, problem));
             }
             if let Some(nested) = field.nested() {

@@ -82,11 +82,11 @@ async fn rejections_are_counted_and_recorded_in_the_ledger() {
     let fake = FakePublisher::default();
     let load = Load { warmup: Duration::ZERO, ..load(None, 5, 100) };
     let ledger = Arc::new(DeliveryLedger::new(100, Instant::now()));
-    fake.state().refuse_every = Some(10);
+    fake.state().reject_every = Some(10);
     let outcome = run(&fake, load, Some(ledger.clone())).await;
-    let refused: u64 = outcome.tally.errors.values().sum();
+    let rejected: u64 = outcome.tally.errors.values().sum();
     assert!(outcome.tally.errors["OVERLOADED"] >= 1);
-    assert_eq!(outcome.tally.committed, 100 - refused);
+    assert_eq!(outcome.tally.committed, 100 - rejected);
     assert_eq!(committed(&fake) as u64, outcome.tally.committed);
     assert_eq!(ledger.balance().missing, outcome.tally.committed, "no event should have arrived");
 }

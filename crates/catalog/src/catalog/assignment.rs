@@ -53,9 +53,9 @@ impl Catalog {
             let join = Change::JoinBroker { broker: BrokerId(node), incarnation };
             return Ok(self.change(join).await?.broker()?.id);
         }
-        let founder = self.shared.options.founders.iter().find(|founder| founder.node == node);
-        let address = founder.map(|founder| founder.address.clone()).unwrap_or_default();
-        let new = NewBroker { incarnation, address, founder: Some(BrokerId(node)) };
+        let member = self.shared.options.initial_members.iter().find(|member| member.node == node);
+        let address = member.map(|member| member.address.clone()).unwrap_or_default();
+        let new = NewBroker { incarnation, address, initial_member: Some(BrokerId(node)) };
         Ok(self.change(Change::RegisterBroker(new)).await?.broker()?.id)
     }
 }

@@ -87,7 +87,7 @@ impl Node {
         let store = open_store(&files);
         let host = Host::without_peers(store.clone(), environment());
         let opened = timeout(DEADLINE, Catalog::open(&host, directory(&dir), options));
-        let catalog = opened.await.expect("it opens in time").expect("it opens");
+        let catalog = opened.await.expect("opening the catalog timed out").expect("the catalog opens");
         Self { files, dir, store, catalog }
     }
 
@@ -113,7 +113,7 @@ impl Node {
 
     async fn stop(self) -> (MemoryFileSystem, TempDir) {
         let Self { files, dir, store, catalog } = self;
-        timeout(DEADLINE, catalog.shutdown()).await.expect("it stops in time");
+        timeout(DEADLINE, catalog.shutdown()).await.expect("shutdown timed out");
         store.close();
         (files, dir)
     }

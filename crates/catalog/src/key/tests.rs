@@ -49,15 +49,15 @@ fn key_authenticates_only_its_own_account() {
 #[test]
 fn only_the_exact_key_authenticates() {
     let account = AccountId::from_bytes([1; 16]);
-    let (key, stranger) = (new_key(), new_key());
-    let keys = [(account, key.id, key.secret_hash), (account, stranger.id, stranger.secret_hash)];
+    let (key, unknown_key) = (new_key(), new_key());
+    let keys = [(account, key.id, key.secret_hash), (account, unknown_key.id, unknown_key.secret_hash)];
     let view = view_with(&keys);
     let text = key.text.expose();
     assert_eq!(text.len(), "fanfare_sk_".len() + 32 + 1 + 64);
     assert!(authenticate(&view, text, NOW).is_some());
 
     let (id, secret) = text.strip_prefix("fanfare_sk_").unwrap().split_once('_').unwrap();
-    let (_, foreign) = stranger.text.expose().rsplit_once('_').unwrap();
+    let (_, foreign) = unknown_key.text.expose().rsplit_once('_').unwrap();
     let mut wrong = vec![
         String::new(),
         "fanfare_sk_".to_owned(),

@@ -65,14 +65,14 @@ fn unknown_entries_fail_without_changing_the_state() {
         (9, b"{}", "the command has unknown kind 9"),
     ] {
         let (mut machine, _shown) = begin(&before);
-        let refused = machine.apply(&frame(index, kind, stored), ApplyMode::Live);
-        let Err(MachineError::Newer { detail }) = refused else { panic!("kind {kind} is applied") };
+        let rejected = machine.apply(&frame(index, kind, stored), ApplyMode::Live);
+        let Err(MachineError::Newer { detail }) = rejected else { panic!("kind {kind} is applied") };
         assert!(detail.contains(expected), "{detail}");
         assert_eq!(machine.state, before);
     }
     let (mut machine, _shown) = begin(&before);
-    let refused = machine.apply(&frame(index, COMMAND, br#"{"v":1"#), ApplyMode::Live);
-    assert!(matches!(refused, Err(MachineError::Invalid { .. })), "a malformed command is applied");
+    let rejected = machine.apply(&frame(index, COMMAND, br#"{"v":1"#), ApplyMode::Live);
+    assert!(matches!(rejected, Err(MachineError::Invalid { .. })), "a malformed command is applied");
     assert_eq!(machine.state, before);
 }
 
@@ -81,8 +81,8 @@ fn state_with_a_newer_cluster_version_is_rejected() {
     let mut raised = history()[3].clone();
     Arc::make_mut(&mut Arc::make_mut(&mut raised.view).cluster).format_version = crate::FORMAT_VERSION + 1;
     let (mut machine, _shown) = begin(&State::default());
-    let refused = machine.restore(&raised.encode());
-    assert!(matches!(refused, Err(MachineError::Newer { .. })), "{refused:?}");
+    let rejected = machine.restore(&raised.encode());
+    assert!(matches!(rejected, Err(MachineError::Newer { .. })), "{rejected:?}");
     assert_eq!(machine.state, State::default());
 }
 
@@ -94,7 +94,7 @@ fn views_are_published_after_apply_and_never_regress() {
     assert_eq!(
         shown.applied.borrow().position,
         position(5),
-        "a start's checkpoint may be older than the view"
+        "the checkpoint at startup may be older than the view"
     );
     machine.publish(position(9));
     assert_eq!(shown.applied.borrow().position, position(9));
@@ -143,9 +143,9 @@ async fn recovery_applies_commands_after_the_checkpoint_and_stops_at_a_newer_one
         let (mut machine, _shown) = begin(own);
         machine.recover(&log, position(last + 2)).unwrap();
         assert_eq!(machine.state, *history.last().unwrap());
-        let refused = machine.recover(&log, position(last + 3)).unwrap_err();
-        let RecoveryError::Entry { index, source: MachineError::Newer { detail } } = refused else {
-            panic!("{refused}");
+        let rejected = machine.recover(&log, position(last + 3)).unwrap_err();
+        let RecoveryError::Entry { index, source: MachineError::Newer { detail } } = rejected else {
+            panic!("{rejected}");
         };
         assert_eq!(index, last + 3);
         assert!(detail.contains("requires format version 10"), "{detail}");

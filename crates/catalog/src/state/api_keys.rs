@@ -61,9 +61,9 @@ impl Draft<'_> {
         if old.revoked.is_some() {
             return Ok(Object::ApiKey(old));
         }
-        let is_lasting_operator = |key: &ApiKey| key.role == Role::Operator && key.is_lasting();
+        let is_permanent_operator = |key: &ApiKey| key.role == Role::Operator && key.is_permanent();
         let mut others = self.view.accounts.values().flat_map(|view| view.keys.values());
-        if is_lasting_operator(&old) && !others.any(|key| key.id != id && is_lasting_operator(key)) {
+        if is_permanent_operator(&old) && !others.any(|key| key.id != id && is_permanent_operator(key)) {
             return Err(ChangeError::LastOperatorKey { id });
         }
         let revoked =

@@ -32,12 +32,13 @@ impl ClusterDraft<'_> {
         if let Some(registered) = self.cluster.broker_of(new.incarnation) {
             return Ok(Object::Broker(registered.clone()));
         }
-        let id = match new.founder {
-            Some(founder) if (1..=INITIAL_MEMBERS_MAX).contains(&founder.0) => founder,
-            Some(founder) => {
-                let problem =
-                    format!("is {founder}, but initial members are numbered 1 to {INITIAL_MEMBERS_MAX}");
-                return Err(ChangeError::invalid("broker.founder", problem));
+        let id = match new.initial_member {
+            Some(initial_member) if (1..=INITIAL_MEMBERS_MAX).contains(&initial_member.0) => initial_member,
+            Some(initial_member) => {
+                let problem = format!(
+                    "is {initial_member}, but initial members are numbered 1 to {INITIAL_MEMBERS_MAX}"
+                );
+                return Err(ChangeError::invalid("broker.initial_member", problem));
             }
             // This index is in the range reserved for initial members. A later index will not be.
             None if self.index <= INITIAL_MEMBERS_MAX => return Err(ChangeError::Unavailable),
@@ -46,7 +47,7 @@ impl ClusterDraft<'_> {
         if self.cluster.brokers.contains_key(&id) {
             return Err(ChangeError::Exists { kind: ObjectKind::Broker, name: id.to_string() });
         }
-        let NewBroker { incarnation, address, founder: _ } = new;
+        let NewBroker { incarnation, address, initial_member: _ } = new;
         let broker = Broker { id, incarnation, address, registered: self.now };
         self.edit().brokers.insert(id, broker.clone());
         Ok(Object::Broker(broker))
@@ -86,12 +87,12 @@ impl ClusterDraft<'_> {
         broker: BrokerId,
         lost: ReplicaId,
     ) -> Result<Object, ChangeError> {
-        let Ok(place) = self.cluster.find(partition, broker) else {
+        let Ok(position) = self.cluster.find(partition, broker) else {
             return Err(ChangeError::NotFound { kind: ObjectKind::Broker, name: broker.to_string() });
         };
-        if self.cluster.replicas[place].id == lost {
+        if self.cluster.replicas[position].id == lost {
             let id = ReplicaId(self.index);
-            let placed = &mut self.edit().replicas[place];
+            let placed = &mut self.edit().replicas[position];
             *placed = PlacedReplica { id, joins: true, ..*placed };
         }
         Ok(Object::Nothing)
@@ -124,9 +125,9 @@ impl ClusterDraft<'_> {
         }
         let id = ReplicaId(self.index);
         for partition in partitions {
-            if let Err(place) = self.cluster.find(partition, broker) {
+            if let Err(position) = self.cluster.find(partition, broker) {
                 let placed = PlacedReplica { partition, broker, id, joins: false, preferred: false };
-                self.edit().replicas.insert(place, placed);
+                self.edit().replicas.insert(position, placed);
             }
         }
         Ok(Object::Nothing)
@@ -139,8 +140,8 @@ impl ClusterDraft<'_> {
         partitions: Vec<PartitionId>,
     ) -> Result<Object, ChangeError> {
         for partition in partitions {
-            if let Ok(place) = self.cluster.find(partition, broker) {
-                self.edit().replicas.remove(place);
+            if let Ok(position) = self.cluster.find(partition, broker) {
+                self.edit().replicas.remove(position);
             }
         }
         Ok(Object::Nothing)
@@ -155,7 +156,7 @@ impl ClusterDraft<'_> {
 
     /// Applies a cluster change. Does nothing if the cluster is already in that state.
     pub(super) fn change_cluster(&mut self, change: ClusterChange) -> Result<Object, ChangeError> {
-        let changed = change.made_in(self.cluster)?;
+        let changed = change.apply_to(self.cluster)?;
         if changed != **self.cluster {
             *self.edit() = changed;
         }

@@ -126,7 +126,7 @@ pub(super) fn seek(
     let stored = find(draft.account(account)?, id)?;
     check_revision(KIND, &id.to_string(), draft.expected_revision, stored.revision)?;
     let (updated, revision) = (draft.now, draft.revision());
-    let sought = Subscription {
+    let repositioned = Subscription {
         earlier_sinks: Vec::new(),
         start,
         epoch: revision,
@@ -134,7 +134,7 @@ pub(super) fn seek(
         revision,
         ..stored.as_ref().clone()
     };
-    draft.put_subscription(sought)
+    draft.put_subscription(repositioned)
 }
 
 /// Returns the previous sinks that still receive events after the update at revision `until`.
@@ -217,10 +217,10 @@ fn check_sink_kind(
     one: &SubscribedType,
     kind: &str,
 ) -> Result<(), ChangeError> {
-    let Some(unfit) = view.event_type(&one.event_type).filter(|chosen| !chosen.is_for(kind)) else {
+    let Some(incompatible) = view.event_type(&one.event_type).filter(|chosen| !chosen.is_for(kind)) else {
         return Ok(());
     };
-    let kinds = Vec::from_iter(unfit.sink_kinds.iter().map(String::as_str)).join(" or ");
+    let kinds = Vec::from_iter(incompatible.sink_kinds.iter().map(String::as_str)).join(" or ");
     let problem = format!("{} cannot be delivered to a {kind} sink: use a {kinds} sink", one.event_type);
     Err(ChangeError::invalid(format!("subscription.selectors[{index}].type"), problem))
 }

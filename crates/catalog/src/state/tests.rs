@@ -3,7 +3,7 @@ mod api_keys;
 mod brokers;
 mod names;
 mod properties;
-mod refusals;
+mod rejections;
 mod requests;
 
 use fanfare_model::{
@@ -33,9 +33,9 @@ impl Replica {
     }
 
     /// One account with a schema of two versions, two types, a sink and a subscription to one type at version 2.
-    fn furnished() -> Self {
+    fn populated() -> Self {
         let mut replica = Self::new();
-        for change in furniture() {
+        for change in fixture_changes() {
             replica.apply(change).unwrap();
         }
         replica
@@ -57,7 +57,7 @@ impl Replica {
     }
 }
 
-fn furniture() -> Vec<Change> {
+fn fixture_changes() -> Vec<Change> {
     let spec = spec(&[("order.paid", Some(2))]);
     let subscription = CreatedSubscription { id: SUBSCRIPTION, spec, start: StartAt::Next };
     vec![
@@ -73,7 +73,7 @@ fn furniture() -> Vec<Change> {
 
 /// Returns encoded commands that create, update and delete each kind of object, starting at index 1.
 pub(crate) fn commands() -> Vec<Vec<u8>> {
-    let mut changes = furniture();
+    let mut changes = fixture_changes();
     changes.extend([
         Change::CreateKey { account: ACCOUNT, key: key_record(1) },
         Change::RevokeKey { account: ACCOUNT, id: KeyId::from_bytes([1; 16]) },
@@ -86,7 +86,7 @@ pub(crate) fn commands() -> Vec<Vec<u8>> {
         Change::RegisterBroker(NewBroker {
             incarnation: [1; 16],
             address: String::new(),
-            founder: Some(BrokerId(1)),
+            initial_member: Some(BrokerId(1)),
         }),
         Change::AssignReplicas { broker: BrokerId(1), partitions: vec![PartitionId::events(3)] },
         Change::DeleteAccount { account: AccountId::from_bytes([0xF; 16]) },
@@ -205,7 +205,7 @@ fn update_subscription(spec: NewSubscription, expected_revision: Option<u64>) ->
 
 #[test]
 fn state_matches_the_golden_file() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     replica.request("deploy-1", [3; 32], event_type("order.lost", None)).unwrap();
     replica.apply(Change::CreateKey { account: ACCOUNT, key: key_record(1) }).unwrap();
     let stored = include_str!("../../tests/golden/state.json").trim_end();
@@ -215,7 +215,7 @@ fn state_matches_the_golden_file() {
 
 #[test]
 fn state_with_a_different_version_is_rejected() {
-    let stored = String::from_utf8(Replica::furnished().state.encode()).unwrap();
+    let stored = String::from_utf8(Replica::populated().state.encode()).unwrap();
     let newer = r#"{"v":2,"anything":[]}"#;
     assert_eq!(State::decode(newer.as_bytes()), Err(DocumentError::Newer));
     for broken in ["", "{}", &stored[..stored.len() - 1], &stored.replace("revision", "version")] {
@@ -225,7 +225,7 @@ fn state_with_a_different_version_is_rejected() {
 
 #[test]
 fn a_newer_command_stops_the_state_where_it_is() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let before = replica.state.clone();
     let stored = br#"{"v":10}"#;
     assert_eq!(replica.apply_stored(stored).unwrap_err(), CommandError::Newer { version: 10 });
@@ -264,7 +264,7 @@ fn bootstrap_creates_an_account_and_its_key_once() {
 
 #[test]
 fn every_change_has_a_revision_of_its_own() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let created = replica.account().subscriptions[&SUBSCRIPTION].clone();
     assert_eq!((created.epoch, created.revision), (7, 7));
     let changed = replica.apply(update_subscription(spec(&[("order.sent", None)]), Some(7))).unwrap();
@@ -280,17 +280,20 @@ fn every_change_has_a_revision_of_its_own() {
 
 #[test]
 fn seek_changes_the_epoch_and_preserves_settings() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let before = replica.account().subscriptions[&SUBSCRIPTION].clone();
     let seek = Change::SeekSubscription { account: ACCOUNT, id: SUBSCRIPTION, start: StartAt::Earliest };
-    let sought = replica.apply(seek).unwrap().subscription().unwrap();
-    assert_eq!((sought.epoch, sought.revision, &sought.start), (8, 8, &StartAt::Earliest));
-    assert_eq!((&sought.types, sought.sink, sought.created), (&before.types, before.sink, before.created));
+    let after_seek = replica.apply(seek).unwrap().subscription().unwrap();
+    assert_eq!((after_seek.epoch, after_seek.revision, &after_seek.start), (8, 8, &StartAt::Earliest));
+    assert_eq!(
+        (&after_seek.types, after_seek.sink, after_seek.created),
+        (&before.types, before.sink, before.created)
+    );
 }
 
 #[test]
 fn pausing_is_idempotent() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let pause = || Change::PauseSubscription { account: ACCOUNT, id: SUBSCRIPTION };
     let resume = || Change::ResumeSubscription { account: ACCOUNT, id: SUBSCRIPTION };
     for (change, paused, revision) in
@@ -305,7 +308,7 @@ fn pausing_is_idempotent() {
 
 #[test]
 fn an_update_holds_the_whole_configuration() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     for config in [webhook("whsec_BBBB", Some("token")), webhook("whsec_BBBB", None)] {
         replica.apply(update_sink(config.clone(), None)).unwrap();
         assert_eq!(replica.account().sinks[&SINK].config, config);
@@ -314,19 +317,22 @@ fn an_update_holds_the_whole_configuration() {
 
 #[test]
 fn a_subscription_keeps_a_restricted_type() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     replica.apply(status("order.paid", Some("Order"), EventTypeStatus::Restricted)).unwrap();
     let both = spec(&[("order.sent", None), ("order.paid", Some(1))]);
     replica.apply(update_subscription(both, None)).unwrap();
     replica.apply(status("order.sent", None, EventTypeStatus::Discontinued)).unwrap();
     replica.apply(update_subscription(spec(&[("order.sent", None)]), None)).unwrap();
     let gone = replica.apply(update_subscription(spec(&[("order.paid", None)]), None));
-    assert!(matches!(gone, Err(ChangeError::Invalid { .. })), "a type once left is new again: {gone:?}");
+    assert!(
+        matches!(gone, Err(ChangeError::Invalid { .. })),
+        "a type that is removed and added again counts as new: {gone:?}"
+    );
 }
 
 #[test]
 fn a_view_in_use_never_changes() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let held = replica.state.view.clone();
     let (copy, account) = ((*held).clone(), held.account(ACCOUNT).unwrap().clone());
     replica.apply(Change::DeleteSubscription { account: ACCOUNT, id: SUBSCRIPTION }).unwrap();
@@ -341,7 +347,7 @@ fn a_view_in_use_never_changes() {
 
 #[test]
 fn time_never_goes_back() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let late = Command::new(Timestamp(5000), event_type("late", None));
     let early = Command::new(Timestamp(10), event_type("early", None));
     replica.apply_stored(&late.encode()).unwrap().unwrap();
@@ -352,7 +358,7 @@ fn time_never_goes_back() {
 #[test]
 fn a_checkpoint_whose_objects_name_another_account_is_malformed() {
     let other = AccountId::from_bytes([0xE; 16]);
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     replica.apply(Change::CreateKey { account: ACCOUNT, key: key_record(1) }).unwrap();
     let foreign: [fn(&mut AccountView, AccountId); 4] = [
         |view, other| view.account.id = other,

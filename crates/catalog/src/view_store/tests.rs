@@ -131,7 +131,7 @@ fn a_view_of_another_log_is_foreign() {
 }
 
 /// Exceeds the batch size.
-fn crowd() -> State {
+fn large_state() -> State {
     let mut accounts = history().pop().unwrap().view.accounts.clone();
     let (id, first) = accounts.pop_first().unwrap();
     let mut view = (*first).clone();
@@ -148,20 +148,20 @@ fn crowd() -> State {
 
 #[test]
 fn interrupted_rebuild_is_treated_as_a_missing_view() {
-    let crowd = crowd();
+    let large_state = large_state();
     for failing in 1..4 {
         let store = MemoryView::default();
         let written =
             store_applied(&store, &StoredView::default(), &applied(&history()[0]), IDENTITY).unwrap();
         store.fail_after(failing);
-        assert!(store_applied(&store, &written, &applied(&crowd), IDENTITY).is_err());
+        assert!(store_applied(&store, &written, &applied(&large_state), IDENTITY).is_err());
         assert_eq!(load(&store), Err("Missing".to_owned()), "after {failing} writes");
         store.crash();
         assert_eq!(load(&store), Err("Missing".to_owned()), "after {failing} writes and a crash");
     }
     let store = MemoryView::default();
-    store_applied(&store, &StoredView::default(), &applied(&crowd), IDENTITY).unwrap();
-    assert_eq!(load(&store), Ok(crowd));
+    store_applied(&store, &StoredView::default(), &applied(&large_state), IDENTITY).unwrap();
+    assert_eq!(load(&store), Ok(large_state));
 }
 
 #[test]

@@ -53,7 +53,7 @@ pub(super) fn run(arguments: &CertsArguments, output: Output) -> Result<(), Fail
     let failed = |error| {
         Failure::new(Exit::Failed, format!("cannot create certificates in {}: {error}", dir.display()), "")
     };
-    let ca = Authority::open(dir).map_err(failed)?;
+    let ca = CertificateAuthority::open(dir).map_err(failed)?;
     for hosts in nodes {
         let directory = dir.join(&hosts[0]);
         ca.issue(hosts, &directory).map_err(failed)?;
@@ -67,12 +67,12 @@ pub(super) fn run(arguments: &CertsArguments, output: Output) -> Result<(), Fail
     Ok(())
 }
 
-struct Authority {
+struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Loads the CA in `dir`, or creates it if neither `ca.crt` nor `ca.key` exists.
     fn open(dir: &Path) -> Result<Self, Box<dyn Error>> {
         // Rebuilding the issuer from fixed parameters avoids linking an X.509 parser. `issue` verifies the result.

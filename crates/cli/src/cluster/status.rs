@@ -47,9 +47,9 @@ impl OutputRecord for NodeLine {
     const COLUMNS: &'static [&'static str] = &["NODE", "ADDRESS", "STATE", "LEADS", "REPLICAS"];
 
     fn row(&self) -> Vec<String> {
-        let copies = format!("{}/{}", self.whole, self.replicas);
+        let replicas = format!("{}/{}", self.whole, self.replicas);
         let state = if self.is_drained { format!("{}, drained", self.state) } else { self.state.to_owned() };
-        vec![self.id.to_string(), self.address.clone(), state, self.leads.to_string(), copies]
+        vec![self.id.to_string(), self.address.clone(), state, self.leads.to_string(), replicas]
     }
 
     fn highlight(&self) -> Option<(&'static str, AnsiColor)> {
@@ -63,11 +63,11 @@ impl OutputRecord for ClusterPartition {
     fn row(&self) -> Vec<String> {
         let ClusterPartition { name, leader_id, replicas } = self;
         let leader = if *leader_id == 0 { "none".to_owned() } else { leader_id.to_string() };
-        let copies = replicas.iter().map(|replica| match replica.state() {
+        let replica_list = replicas.iter().map(|replica| match replica.state() {
             ReplicaState::Voter => replica.node_id.to_string(),
             _ => format!("{} ({})", replica.node_id, state_name(replica)),
         });
-        vec![name.clone(), leader, copies.collect::<Vec<_>>().join(", ")]
+        vec![name.clone(), leader, replica_list.collect::<Vec<_>>().join(", ")]
     }
 }
 

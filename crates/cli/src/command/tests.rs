@@ -69,7 +69,7 @@ fn documented_command_lines_parse() {
         "bench publish --producers 8 --in-flight 128 --batch 1 --keys 10000 --size-bytes 1024 --schema",
         "bench publish --rate 100000 --seconds 5 --warmup-seconds 1 --keys-file keys --count 1000000",
         "bench deliver --rate 1000 --seconds 5",
-        "bench deliver --count 1000000 --sink-batch --patience-seconds 30",
+        "bench deliver --count 1000000 --sink-batch --idle-timeout 30s",
         "key create --role publisher --description ci --expire-after 90d",
         "key create --role admin --account AC1 -o json",
         "key list --account AC1 --limit 5",
@@ -117,6 +117,8 @@ fn invalid_command_lines_are_usage_errors() {
         ("bench publish --seconds 0", ErrorKind::ValueValidation),
         ("bench deliver --rate 0", ErrorKind::ValueValidation),
         ("bench deliver --count 0", ErrorKind::ValueValidation),
+        ("bench deliver --idle-timeout 0s", ErrorKind::ValueValidation),
+        ("bench deliver --idle-timeout 30", ErrorKind::ValueValidation),
         ("type list --limit 0", ErrorKind::ValueValidation),
         ("type list --request-timeout 0s", ErrorKind::ValueValidation),
     ];

@@ -63,8 +63,11 @@ pub(crate) enum ContextError {
 impl ContextError {
     pub(crate) fn unknown(name: &str, contexts: &Contexts) -> Self {
         let names: Vec<&str> = contexts.contexts.keys().map(String::as_str).collect();
-        let known =
-            if names.is_empty() { "none is saved".into() } else { format!("saved: {}", names.join(", ")) };
+        let known = if names.is_empty() {
+            "there are no saved contexts".into()
+        } else {
+            format!("saved: {}", names.join(", "))
+        };
         Self::Unknown { name: name.to_owned(), known }
     }
 }
@@ -131,7 +134,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), ContextError> {
 /// Acquires an exclusive lock, which is held until the returned file is dropped. The lock is on a separate file,
 /// because each change replaces the context file.
 fn lock(path: &Path) -> io::Result<fs::File> {
-    make_folder(path)?;
+    create_parent_dir(path)?;
     let file = fs::OpenOptions::new()
         .write(true)
         .create(true)
@@ -142,16 +145,16 @@ fn lock(path: &Path) -> io::Result<fs::File> {
     Ok(file)
 }
 
-fn make_folder(path: &Path) -> io::Result<()> {
+fn create_parent_dir(path: &Path) -> io::Result<()> {
     match path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-        Some(folder) => fs::DirBuilder::new().recursive(true).mode(0o700).create(folder),
+        Some(dir) => fs::DirBuilder::new().recursive(true).mode(0o700).create(dir),
         None => Ok(()),
     }
 }
 
 /// Atomically replaces a file, making it readable only by its owner. Creates the directory if needed.
 pub(crate) fn write_private(path: &Path, contents: &[u8]) -> io::Result<()> {
-    make_folder(path)?;
+    create_parent_dir(path)?;
     let staged = path.with_extension(format!("{}.new", std::process::id()));
     let written = fs::OpenOptions::new()
         .write(true)

@@ -96,7 +96,7 @@ fn context_ca_applies_only_to_its_address_and_can_be_overridden() {
     let file = ("FANFARE_CONTEXT_FILE", path.to_str().unwrap());
     let (saved, flag) = (NamedConnection::default(), Some(Path::new("/flag.pem")));
     let elsewhere = NamedConnection { addr: Some("https://else:1"), ..saved };
-    let in_clear = NamedConnection { addr: Some("http://prod:1"), ..saved };
+    let plaintext = NamedConnection { addr: Some("http://prod:1"), ..saved };
     let cases = [
         (saved, vec![file], Some("/file.pem"), Some("k")),
         (saved, vec![file, ("FANFARE_CA", "/env.pem")], Some("/env.pem"), Some("k")),
@@ -107,7 +107,7 @@ fn context_ca_applies_only_to_its_address_and_can_be_overridden() {
             Some("k"),
         ),
         (elsewhere, vec![file], None, None),
-        (in_clear, vec![file], None, None),
+        (plaintext, vec![file], None, None),
     ];
     for (named, entries, ca, key) in cases {
         let connection = resolve(named, environment(&entries)).unwrap();

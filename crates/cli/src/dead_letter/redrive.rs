@@ -14,7 +14,7 @@ use crate::{
     names,
     output::OutputRecord,
     session::Session,
-    terminal::{progress_bar, say},
+    terminal::{print_status, progress_bar},
 };
 
 /// The polling interval for `--follow`.
@@ -75,8 +75,8 @@ impl OutputRecord for v1::Redrive {
             self.subscription_id.clone(),
             kind(self).to_owned(),
             state(self).to_owned(),
-            progress.withdrawn_count.to_string(),
-            progress.stayed_count.to_string(),
+            progress.removed_count.to_string(),
+            progress.kept_count.to_string(),
             ago(self.create_time.as_ref()),
             self.last_failure.clone(),
         ]
@@ -108,7 +108,7 @@ pub(super) async fn redrive(arguments: RedriveArguments, session: &Session) -> R
         request_id: Client::request_id(),
     };
     let begun = session
-        .call_again(&attempted, async |client| {
+        .call_with_retry(&attempted, async |client| {
             client.dead_letters().redrive_dead_letters(client.request(request.clone())).await
         })
         .await?;
@@ -124,7 +124,7 @@ pub(super) async fn purge(arguments: RedriveArguments, session: &Session) -> Res
         request_id: Client::request_id(),
     };
     let begun = session
-        .call_again(&attempted, async |client| {
+        .call_with_retry(&attempted, async |client| {
             client.dead_letters().purge_dead_letters(client.request(request.clone())).await
         })
         .await?;
@@ -138,15 +138,15 @@ async fn finish(begun: v1::Redrive, follows: bool, session: &Session) -> Result<
     if follows {
         let bar = progress_bar(100);
         while redrive.state() == v1::RedriveState::Running {
-            let v1::RedriveProgress { withdrawn_count, stayed_count, percent } =
+            let v1::RedriveProgress { removed_count, kept_count, percent } =
                 redrive.progress.unwrap_or_default();
             bar.set_position(percent.into());
-            bar.set_message(format!("{withdrawn_count} done, {stayed_count} kept"));
+            bar.set_message(format!("{removed_count} done, {kept_count} kept"));
             sleep(FOLLOW).await;
             redrive = get(&redrive.id, session).await?;
         }
     } else if redrive.state() == v1::RedriveState::Running && !session.output.is_json() {
-        say("running in the background; check its progress with `fanfare deadletter redrives`");
+        print_status("running in the background; check its progress with `fanfare deadletter redrives`");
     }
     session.output.record(&redrive)?;
     if follows && redrive.state() == v1::RedriveState::Cancelled {

@@ -27,9 +27,9 @@ fn every_status_code_has_an_exit_code() {
         (Code::Unauthenticated, Exit::Auth),
     ];
     for (code, exit) in expected {
-        let failure = Failure::from_status("get sink DG1", &Status::new(code, "it is so"));
+        let failure = Failure::from_status("get sink DG1", &Status::new(code, "example message"));
         assert_eq!(failure.exit(), exit, "{code:?}");
-        assert_eq!(failure.message, "get sink DG1: it is so", "{code:?}");
+        assert_eq!(failure.message, "get sink DG1: example message", "{code:?}");
     }
 }
 
@@ -49,11 +49,11 @@ fn details_include_the_field_reason_and_retry_delay() {
         [("schema".to_owned(), "Acme.Order".to_owned())],
     );
     details.set_retry_info(Some(Duration::from_millis(1500)));
-    let status = Status::with_error_details(Code::InvalidArgument, "data does not fit", details);
+    let status = Status::with_error_details(Code::InvalidArgument, "data is invalid", details);
     let failure = Failure::from_status("publish a.b", &status);
     assert_eq!(
         failure.summary(),
-        "publish a.b: data does not fit (SCHEMA_VIOLATION); /total: \"x\" is not a number; \
+        "publish a.b: data is invalid (SCHEMA_VIOLATION); /total: \"x\" is not a number; \
          schema = Acme.Order; retry after 1500 ms"
     );
     assert!(failure.next.contains("schema get"), "{}", failure.next);
@@ -117,8 +117,8 @@ fn tls_errors_have_a_hint() {
     let tls = |source| ConnectError::Tls { addr: addr(), source };
     let cases = [
         (ConnectError::Encrypted { addr: addr() }, Exit::Usage, "https://"),
-        (ConnectError::Unanswered { addr: addr() }, Exit::Unavailable, "https://"),
-        (ConnectError::Authorities, Exit::Usage, "--ca"),
+        (ConnectError::UnexpectedResponse { addr: addr() }, Exit::Unavailable, "https://"),
+        (ConnectError::InvalidCaFile, Exit::Usage, "--ca"),
         (tls(TlsError::Plaintext), Exit::Usage, "http://"),
         (tls(TlsError::UnknownIssuer), Exit::Failed, "--ca"),
         (tls(TlsError::Expired(jiff::Timestamp::UNIX_EPOCH)), Exit::Failed, "new certificate"),

@@ -100,6 +100,6 @@ async fn forwarding_reports_a_refused_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = format!("http://{}/", listener.local_addr().unwrap()).parse().unwrap();
     drop(listener);
-    let answer = Forwarder::new(target, Secret::random()).unwrap().forward("e1", Vec::new()).await;
-    assert!(answer.as_ref().is_err_and(|text| text.contains("refused")), "{answer:?}");
+    let result = Forwarder::new(target, Secret::random()).unwrap().forward("e1", Vec::new()).await;
+    assert!(result.as_ref().is_err_and(|text| text.contains("refused")), "{result:?}");
 }

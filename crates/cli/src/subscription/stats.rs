@@ -4,7 +4,7 @@ use fanfare_proto::v1;
 use jiff::Timestamp;
 
 use super::health::expiry;
-use crate::{failure::Failure, session::Session, terminal::say};
+use crate::{failure::Failure, session::Session, terminal::print_status};
 
 pub(super) async fn run(id: String, session: &Session) -> Result<(), Failure> {
     let stats = get(&id, session).await?;
@@ -31,7 +31,7 @@ pub(super) async fn get(id: &str, session: &Session) -> Result<v1::SubscriptionS
 pub(crate) const NODE_PAUSED: &str = "delivery is paused on this node because it was started with --paused or from a copied data directory. Events are queued and are not dead-lettered in the meantime. To resume, restart the node without --paused, or with --accept-copy";
 
 /// Returns the number of dead letters that were neither redriven nor purged. Some of them may have expired.
-pub(crate) fn listed_letters(stats: &v1::SubscriptionStats) -> u64 {
+pub(crate) fn dead_letter_count(stats: &v1::SubscriptionStats) -> u64 {
     stats.dead_lettered.saturating_sub(stats.redriven + stats.purged)
 }
 
@@ -39,36 +39,38 @@ pub(crate) fn listed_letters(stats: &v1::SubscriptionStats) -> u64 {
 fn explain(id: &str, stats: &v1::SubscriptionStats, now: Timestamp) {
     if !stats.draining_sink_id.is_empty() {
         let sink = &stats.draining_sink_id;
-        say(&format!(
+        print_status(&format!(
             "the old sink {sink} is still draining; run `fanfare sink delete {sink}` to switch to the new sink now"
         ));
     }
     match stats.state() {
         v1::DeliveryState::SinkDown => {
-            say(&format!(
+            print_status(&format!(
                 "the sink is down, so events are queued until it recovers; {}\nif its URL or credentials changed, run `fanfare sink update`",
                 expiry(stats, now)
             ));
         }
         v1::DeliveryState::RejectsEverything => {
-            say(&format!(
+            print_status(&format!(
                 "the sink is rejecting all events, so they are queued until it accepts one; {}",
                 expiry(stats, now)
             ));
         }
         v1::DeliveryState::Throttled => {
-            say("the sink is rate limiting requests, so delivery has slowed down")
+            print_status("the sink is rate limiting requests, so delivery has slowed down")
         }
         v1::DeliveryState::Paused => {
-            say(&format!(
+            print_status(&format!(
                 "delivery is paused until you run `fanfare subscription resume {id}`; {}",
                 expiry(stats, now)
             ));
         }
-        v1::DeliveryState::NodePaused => say(NODE_PAUSED),
+        v1::DeliveryState::NodePaused => print_status(NODE_PAUSED),
         v1::DeliveryState::Unspecified | v1::DeliveryState::Active | v1::DeliveryState::Deleted => {}
     }
-    if listed_letters(stats) > 0 {
-        say(&format!("some events were dead-lettered: see `fanfare deadletter list --subscription {id}`"));
+    if dead_letter_count(stats) > 0 {
+        print_status(&format!(
+            "some events were dead-lettered: see `fanfare deadletter list --subscription {id}`"
+        ));
     }
 }

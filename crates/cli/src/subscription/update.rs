@@ -8,7 +8,7 @@ use super::{TypeArgument, health::oldest_age, show_saved, stats};
 use crate::{
     failure::{Exit, Failure},
     session::{Session, update_mask},
-    terminal::{count, say},
+    terminal::{count, print_status},
 };
 
 #[derive(Args, Debug)]
@@ -119,15 +119,18 @@ pub(super) async fn delete(arguments: DeleteSubscriptionArguments, session: &Ses
     if session.output.is_json() {
         return session.output.record(&deleted);
     }
-    say(&format!("deleted subscription {id} and cancelled {}", count(deleted.cancelled, "pending event")));
+    print_status(&format!(
+        "deleted subscription {id} and cancelled {}",
+        count(deleted.cancelled, "pending event")
+    ));
     if deleted.reconciling {
-        say("some partitions have not applied the deletion yet, and may still deliver events");
+        print_status("some partitions have not applied the deletion yet, and may still deliver events");
     }
     // The deletion succeeded even if the statistics cannot be read.
     match stats::get(&resolved_id, session).await {
         Ok(stats) => session.output.record(&stats),
         Err(failure) => {
-            say(&format!("its final statistics are not available yet ({})", failure.summary()));
+            print_status(&format!("its final statistics are not available yet ({})", failure.summary()));
             Ok(())
         }
     }

@@ -31,7 +31,7 @@ pub(super) async fn write(to: &mut (impl AsyncWrite + Unpin), message: &Message)
     };
     let kind = match kind {
         MessageKind::Request => REQUEST,
-        MessageKind::Answer => RESPONSE,
+        MessageKind::Response => RESPONSE,
         MessageKind::Rejection => REJECTION,
     };
     let mut head = Writer::with_capacity(4 + HEAD_BYTES);
@@ -71,7 +71,7 @@ fn decode(head: &[u8], body: Vec<u8>) -> Result<Message, Malformed> {
     let (from, to) = (ReplicaId(fields.u64()?), ReplicaId(fields.u64()?));
     let kind = match fields.u8()? {
         REQUEST => MessageKind::Request,
-        RESPONSE => MessageKind::Answer,
+        RESPONSE => MessageKind::Response,
         REJECTION => MessageKind::Rejection,
         _ => return Err(Malformed("message kind")),
     };
@@ -99,7 +99,7 @@ mod tests {
             message(GroupId::Catalog, MessageKind::Request, &[b"vote"]),
             message(
                 GroupId::Partition(PartitionId::events(65_535)),
-                MessageKind::Answer,
+                MessageKind::Response,
                 &[b"of", b"", b"parts"],
             ),
             message(GroupId::Partition(PartitionId::dead_letters(2)), MessageKind::Rejection, &[]),

@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::{
-    founders::{BootstrapState, InitialMembers},
+    initial_members::{BootstrapState, InitialMembers},
     roster::Roster,
 };
 
@@ -22,7 +22,7 @@ const GREETING_BYTES: usize = 8 + 2 + 1;
 const HELLO_BYTES: usize = IDENTITY_BYTES + 8 + 8;
 const IDENTITY_BYTES: usize = 16 + 8 + 16;
 /// Sent instead of a traffic class to request the node's bootstrap state.
-const INQUIRY: u8 = 0xff;
+const STATE_REQUEST: u8 = 0xff;
 /// Sent instead of a traffic class by an empty node to request the id that was assigned to it.
 const ASSIGNMENT: u8 = 0xfe;
 /// The maximum length of an address or of the initial member list.
@@ -35,9 +35,9 @@ const REASON_BYTES_MAX: usize = 512;
 /// The state that this node needs to perform handshakes.
 #[derive(Clone)]
 pub(super) struct Handshake {
-    pub(super) standing: Arc<RwLock<BootstrapState>>,
+    pub(super) state: Arc<RwLock<BootstrapState>>,
     /// `None` if the transport was created with a fixed identity.
-    pub(super) founders: Option<Arc<InitialMembers>>,
+    pub(super) initial_members: Option<Arc<InitialMembers>>,
     pub(super) roster: Arc<RwLock<Roster>>,
     pub(super) clock: Arc<MajorityClock>,
 }
@@ -48,7 +48,7 @@ pub(super) enum ConnectionPurpose {
     /// Node `node` will send messages of traffic class `class`.
     Peer { node: u64, class: TrafficClass },
     /// A one-off request that was handled during the handshake.
-    Inquiry,
+    StateRequest,
 }
 
 /// An error from establishing a peer connection.
@@ -60,7 +60,7 @@ pub(crate) enum HandshakeError {
     Foreign,
     /// A rejection. The reason is logged on both nodes.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 impl From<Malformed> for HandshakeError {
@@ -80,53 +80,63 @@ struct Hello {
 impl Handshake {
     /// Returns this node's identity, if it has one.
     pub(super) fn own(&self) -> Option<Identity> {
-        match *self.standing.read() {
+        match *self.state.read() {
             BootstrapState::Empty => None,
-            BootstrapState::Member(own) | BootstrapState::Founded(own) => Some(own),
+            BootstrapState::Member(own) | BootstrapState::Bootstrapped(own) => Some(own),
         }
     }
 
     /// Requests the bootstrap state of node `to` over `stream`.
-    pub(super) async fn inquire(
+    pub(super) async fn request_state(
         &self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
         to: u64,
     ) -> Result<BootstrapState, HandshakeError> {
-        let founders = self.founders.as_ref().map(|founders| founders.text()).unwrap_or_default();
-        let length = u16::try_from(founders.len()).map_err(|_| HandshakeError::Foreign)?;
+        let initial_members =
+            self.initial_members.as_ref().map(|initial_members| initial_members.text()).unwrap_or_default();
+        let length = u16::try_from(initial_members.len()).map_err(|_| HandshakeError::Foreign)?;
         let mut request = Writer::new();
-        request.bytes(&MAGIC).u16(VERSION).u8(INQUIRY).u64(to).u16(length).bytes(founders.as_bytes());
+        request
+            .bytes(&MAGIC)
+            .u16(VERSION)
+            .u8(STATE_REQUEST)
+            .u64(to)
+            .u16(length)
+            .bytes(initial_members.as_bytes());
         stream.write_all(&request.finish()).await?;
         stream.flush().await?;
         read_acceptance(stream).await?;
         let mut response = [0; 1 + IDENTITY_BYTES];
         stream.read_exact(&mut response).await?;
-        let mut fields = Reader::new(&response, "inquiry response");
+        let mut fields = Reader::new(&response, "state response");
         match (fields.u8()?, take_identity(&mut fields)?) {
             (0, _) => Ok(BootstrapState::Empty),
             (1, theirs) => Ok(BootstrapState::Member(theirs)),
-            (2, theirs) => Ok(BootstrapState::Founded(theirs)),
+            (2, theirs) => Ok(BootstrapState::Bootstrapped(theirs)),
             _ => Err(HandshakeError::Foreign),
         }
     }
 
-    async fn serve_inquiry(
+    async fn serve_state_request(
         &self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     ) -> Result<(), HandshakeError> {
         let (to, theirs) = (stream.read_u64_le().await?, read_text(stream).await?);
-        let standing = *self.standing.read();
-        let own = self.founders.as_ref().map(|founders| (founders.number(), founders.text()));
-        let checked = match (standing, own) {
+        let state = *self.state.read();
+        let own = self
+            .initial_members
+            .as_ref()
+            .map(|initial_members| (initial_members.number(), initial_members.text()));
+        let checked = match (state, own) {
             // A replacement node responds on behalf of the initial member that it replaced. Otherwise the last initial
             // member could never be replaced.
-            (BootstrapState::Founded(own), _)
+            (BootstrapState::Bootstrapped(own), _)
                 if own.node != to && InitialMembers::is_initial_member(own.node) =>
             {
                 Err(wrong_address(own.node, to))
             }
-            (BootstrapState::Founded(_), _) | (_, None) => Ok(()),
-            (_, Some((_, list))) if list != theirs => Err(HandshakeError::Refused(format!(
+            (BootstrapState::Bootstrapped(_), _) | (_, None) => Ok(()),
+            (_, Some((_, list))) if list != theirs => Err(HandshakeError::Rejected(format!(
                 "the initial member lists differ ({list} versus {theirs}): set the same cluster.initial_peers \
                  on all nodes"
             ))),
@@ -135,10 +145,10 @@ impl Handshake {
         };
         let mut response = Writer::new();
         if !put_rejection(&mut response, &checked) {
-            let (kind, identity) = match standing {
+            let (kind, identity) = match state {
                 BootstrapState::Empty => (0, Identity { cluster: [0; 16], node: 0, incarnation: [0; 16] }),
                 BootstrapState::Member(own) => (1, own),
-                BootstrapState::Founded(own) => (2, own),
+                BootstrapState::Bootstrapped(own) => (2, own),
             };
             put_identity(response.u8(ACCEPTED).u8(kind), identity);
         }
@@ -153,10 +163,10 @@ impl Handshake {
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     ) -> Result<(), HandshakeError> {
         let address = read_text(stream).await?;
-        let place = self.roster.read().assigned_id(&address);
-        let found = match (*self.standing.read(), place) {
-            (BootstrapState::Founded(own), Some(node)) => Ok((own.cluster, node)),
-            _ => Err(HandshakeError::Refused(format!("no replacement node is registered at {address}"))),
+        let assigned = self.roster.read().assigned_id(&address);
+        let found = match (*self.state.read(), assigned) {
+            (BootstrapState::Bootstrapped(own), Some(node)) => Ok((own.cluster, node)),
+            _ => Err(HandshakeError::Rejected(format!("no replacement node is registered at {address}"))),
         };
         let mut response = Writer::new();
         if !put_rejection(&mut response, &found)
@@ -186,7 +196,7 @@ impl Handshake {
         let mut fields = Reader::new(&response, "handshake");
         let (found, unix_ms) = (take_identity(&mut fields)?, fields.u64()?);
         check(own, found, to)?;
-        self.clock.hear(to, unix_ms);
+        self.clock.record_peer_time(to, unix_ms);
         Ok(())
     }
 
@@ -199,13 +209,13 @@ impl Handshake {
         stream.read_exact(&mut bytes).await?;
         let class = match decode_greeting(&bytes)? {
             Greeting::Peer(class) => class,
-            Greeting::Inquiry => {
-                self.serve_inquiry(stream).await?;
-                return Ok(ConnectionPurpose::Inquiry);
+            Greeting::StateRequest => {
+                self.serve_state_request(stream).await?;
+                return Ok(ConnectionPurpose::StateRequest);
             }
             Greeting::Assignment => {
                 self.serve_assignment(stream).await?;
-                return Ok(ConnectionPurpose::Inquiry);
+                return Ok(ConnectionPurpose::StateRequest);
             }
         };
         let mut bytes = [0; HELLO_BYTES];
@@ -215,7 +225,7 @@ impl Handshake {
         let checked = own.and_then(|own| {
             if self.roster.read().is_replaced(hello.to) {
                 let (old, new) = (hello.to, own.node);
-                return Err(HandshakeError::Refused(format!("node {old} was replaced by node {new}")));
+                return Err(HandshakeError::Rejected(format!("node {old} was replaced by node {new}")));
             }
             if hello.to != own.node {
                 return Err(wrong_address(own.node, hello.to));
@@ -235,7 +245,7 @@ impl Handshake {
         stream.write_all(&response.finish()).await?;
         stream.flush().await?;
         checked?;
-        self.clock.hear(hello.from.node, hello.unix_ms);
+        self.clock.record_peer_time(hello.from.node, hello.unix_ms);
         Ok(ConnectionPurpose::Peer { node: hello.from.node, class })
     }
 }
@@ -258,7 +268,7 @@ async fn read_acceptance(stream: &mut (impl AsyncRead + Unpin)) -> Result<(), Ha
             let mut reason = vec![0; length];
             stream.read_exact(&mut reason).await?;
             let reason = String::from_utf8_lossy(&reason);
-            Err(HandshakeError::Refused(reason.chars().filter(|symbol| !symbol.is_control()).collect()))
+            Err(HandshakeError::Rejected(reason.chars().filter(|symbol| !symbol.is_control()).collect()))
         }
         _ => Err(HandshakeError::Foreign),
     }
@@ -292,24 +302,24 @@ async fn read_text(stream: &mut (impl AsyncRead + Unpin)) -> Result<String, Hand
 }
 
 fn replaced(node: u64) -> HandshakeError {
-    HandshakeError::Refused(format!(
+    HandshakeError::Rejected(format!(
         "node {node} was replaced and cannot rejoin: stop it, or restart it with an empty data directory to use it as \
          a replacement for a lost node"
     ))
 }
 
 fn no_member() -> HandshakeError {
-    HandshakeError::Refused("the node has not joined a cluster yet".to_owned())
+    HandshakeError::Rejected("the node has not joined a cluster yet".to_owned())
 }
 
-fn wrong_address(own: u64, meant: u64) -> HandshakeError {
-    HandshakeError::Refused(format!(
-        "this address belongs to node {own}, not node {meant}: correct the peer addresses"
+fn wrong_address(own: u64, intended: u64) -> HandshakeError {
+    HandshakeError::Rejected(format!(
+        "this address belongs to node {own}, not node {intended}: correct the peer addresses"
     ))
 }
 
 fn check(own: Identity, found: Identity, expected: u64) -> Result<(), HandshakeError> {
-    let rejected = |reason: String| Err(HandshakeError::Refused(reason));
+    let rejected = |reason: String| Err(HandshakeError::Rejected(reason));
     if found.cluster != own.cluster {
         return rejected(format!(
             "node {} and node {} belong to different clusters: check their data directories and peer addresses",
@@ -331,7 +341,7 @@ fn check(own: Identity, found: Identity, expected: u64) -> Result<(), HandshakeE
 enum Greeting {
     /// A [`Hello`] follows, and then messages of this class.
     Peer(TrafficClass),
-    Inquiry,
+    StateRequest,
     Assignment,
 }
 
@@ -346,7 +356,7 @@ fn decode_greeting(bytes: &[u8]) -> Result<Greeting, Malformed> {
         1 => Ok(Greeting::Peer(TrafficClass::Append)),
         2 => Ok(Greeting::Peer(TrafficClass::Snapshot)),
         3 => Ok(Greeting::Peer(TrafficClass::Forward)),
-        INQUIRY => Ok(Greeting::Inquiry),
+        STATE_REQUEST => Ok(Greeting::StateRequest),
         ASSIGNMENT => Ok(Greeting::Assignment),
         _ => Err(Malformed(FORMAT)),
     }

@@ -22,7 +22,7 @@ pub(super) async fn run(listener: TcpListener, transport: TcpTransport, stop: Ca
                 Ok((socket, address)) => {
                     let (transport, stop) = (transport.clone(), stop.clone());
                     tasks.spawn(async move {
-                        stop.run_until_cancelled(accepted::run(socket, address, &transport)).await;
+                        stop.run_until_cancelled(inbound::run(socket, address, &transport)).await;
                         drop(permit);
                     });
                 }

@@ -12,7 +12,7 @@ use fanfare_partition::{
     Role,
 };
 use fanfare_raft::{GroupId, Host, HostOptions, Member, Message, MessageKind, PeerError, TrafficClass};
-use fanfare_testkit::Authority;
+use fanfare_testkit::CertificateAuthority;
 use fanfare_tls::{CertificateFiles, MutualTls, NodeCertificate};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, duplex},
@@ -65,7 +65,12 @@ fn batch(id: u128, bytes: usize) -> RecordBatch {
 }
 
 impl Node {
-    async fn open(number: u64, listener: TcpListener, founders: &[Member], files: &MemoryFileSystem) -> Self {
+    async fn open(
+        number: u64,
+        listener: TcpListener,
+        initial_members: &[Member],
+        files: &MemoryFileSystem,
+    ) -> Self {
         let environment = Environment::system();
         let store = StoreOptions {
             segment_bytes: 1 << 20,
@@ -85,7 +90,7 @@ impl Node {
         let replica = PartitionReplica {
             partition: PARTITION,
             replica: ReplicaId(number),
-            founders: founders.to_vec(),
+            initial_members: initial_members.to_vec(),
         };
         let memory = MemoryLimits {
             dedup_bytes_max: 1 << 20,
@@ -135,17 +140,17 @@ async fn publish(nodes: &[Option<Node>], id: u128, bytes: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partition_replicates_over_tcp_and_survives_leader_loss() {
     let mut listeners = Vec::new();
-    let mut founders = Vec::new();
+    let mut initial_members = Vec::new();
     for node in 1..=3 {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        founders.push(Member { replica: ReplicaId(node), node, address });
+        initial_members.push(Member { replica: ReplicaId(node), node, address });
         listeners.push(listener);
     }
-    let files: Vec<_> = founders.iter().map(|_| MemoryFileSystem::default()).collect();
+    let files: Vec<_> = initial_members.iter().map(|_| MemoryFileSystem::default()).collect();
     let mut nodes = Vec::new();
     for ((number, listener), files) in (1..).zip(listeners).zip(&files) {
-        nodes.push(Some(Node::open(number, listener, &founders, files).await));
+        nodes.push(Some(Node::open(number, listener, &initial_members, files).await));
     }
     // The second event exceeds both the socket buffers and the entry size limit.
     for (id, bytes) in [(1, 10), (2, 3 << 20), (3, 10)] {
@@ -161,9 +166,9 @@ async fn partition_replicates_over_tcp_and_survives_leader_loss() {
         .expect("the partition has a leader");
     nodes[leader].take().expect("the leader is running").stop().await;
     publish(&nodes, 4, 10).await;
-    let listener = TcpListener::bind(&founders[leader].address).await.expect("the port is free again");
-    let number = founders[leader].node;
-    nodes[leader] = Some(Node::open(number, listener, &founders, &files[leader]).await);
+    let listener = TcpListener::bind(&initial_members[leader].address).await.expect("the port is free again");
+    let number = initial_members[leader].node;
+    nodes[leader] = Some(Node::open(number, listener, &initial_members, &files[leader]).await);
     publish(&nodes, 5, 10).await;
     // Check every node before stopping any. A node without a leader would never receive the final commit index.
     for node in nodes.iter().flatten() {
@@ -175,31 +180,31 @@ async fn partition_replicates_over_tcp_and_survives_leader_loss() {
 }
 
 /// Runs a handshake from `from`, addressed to node `to`. Returns the error at each end, or an empty string on success.
-async fn shake_hands(from: &TcpTransport, to: u64, at: &TcpTransport) -> (String, String) {
+async fn run_handshake(from: &TcpTransport, to: u64, at: &TcpTransport) -> (String, String) {
     let (mut near, mut far) = duplex(1 << 10);
     let error_text =
         |result: Result<(), HandshakeError>| result.err().map_or(String::new(), |error| error.to_string());
-    let dialled = from.handshake.dial(&mut near, to, TrafficClass::Append);
+    let dialed = from.handshake.dial(&mut near, to, TrafficClass::Append);
     let accepted = at.handshake.accept(&mut far);
-    let (dialled, accepted) = timeout(DEADLINE, async { tokio::join!(dialled, accepted) }).await.unwrap();
+    let (dialed, accepted) = timeout(DEADLINE, async { tokio::join!(dialed, accepted) }).await.unwrap();
     if let Ok(peer) = &accepted {
         let node = from.handshake.own().expect("the node has an identity").node;
         assert_eq!(*peer, ConnectionPurpose::Peer { node, class: TrafficClass::Append });
     }
-    (error_text(dialled), error_text(accepted.map(drop)))
+    (error_text(dialed), error_text(accepted.map(drop)))
 }
 
 #[tokio::test]
 async fn unexpected_peers_are_rejected_with_the_same_reason_at_both_ends() {
     let own = transport(1, 2);
-    assert_eq!(shake_hands(&transport(1, 1), 2, &own).await, (String::new(), String::new()));
-    for (stranger, to, expected) in [
+    assert_eq!(run_handshake(&transport(1, 1), 2, &own).await, (String::new(), String::new()));
+    for (client, to, expected) in [
         (transport(2, 1), 2, "different clusters"),
         (transport(1, 1), 3, "belongs to node 2, not node 3"),
         (transport(1, 2), 2, "two nodes have id 2"),
     ] {
-        let (dialled, accepted) = shake_hands(&stranger, to, &own).await;
-        assert!(dialled.contains(expected) && accepted == dialled, "{dialled:?} {accepted:?}");
+        let (dialed, accepted) = run_handshake(&client, to, &own).await;
+        assert!(dialed.contains(expected) && accepted == dialed, "{dialed:?} {accepted:?}");
     }
 }
 
@@ -226,18 +231,18 @@ async fn unreachable_peer_fails_fast_and_reports_each_attempt() {
     let mut breaks = connection.breaks();
     timeout(DEADLINE, breaks.wait_for(|breaks| *breaks > 1))
         .await
-        .expect("the dialler did not retry")
+        .expect("the dialer did not retry")
         .unwrap();
     let body = Payload::new(vec![Bytes::from_static(b"vote")]);
     let (from, to) = (ReplicaId(1), ReplicaId(2));
     let message =
         Message { group: GroupId::Catalog, from, to, kind: MessageKind::Request, correlation: 1, body };
-    let refused = connection.send(TrafficClass::Control, message).await;
-    assert!(matches!(refused, Err(PeerError::Unreachable { .. })), "{refused:?}");
+    let rejected = connection.send(TrafficClass::Control, message).await;
+    assert!(matches!(rejected, Err(PeerError::Unreachable { .. })), "{rejected:?}");
 }
 
 #[tokio::test]
-async fn replaced_node_is_no_longer_dialled() {
+async fn replaced_node_is_no_longer_dialed() {
     let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
     let transport = transport(1, 1);
     let _held = transport.connect(2, &address);
@@ -245,18 +250,18 @@ async fn replaced_node_is_no_longer_dialled() {
     let cluster = ClusterView { replaced: [BrokerId(2)].into(), ..ClusterView::default() };
     *transport.handshake.roster.write() = Roster::of(&cluster);
     transport.tasks.close();
-    timeout(DEADLINE, transport.tasks.wait()).await.expect("the dialler did not exit");
+    timeout(DEADLINE, transport.tasks.wait()).await.expect("the dialer did not exit");
     assert!(transport.peers().is_empty());
 }
 
-/// Creates a transport with a certificate for 127.0.0.1, signed by `authority`.
-fn secured(node: u64, authority: &Authority, is_strict: bool) -> TcpTransport {
+/// Creates a transport with a certificate for 127.0.0.1, signed by `ca`.
+fn secured(node: u64, ca: &CertificateAuthority, is_strict: bool) -> TcpTransport {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
-    let pem = authority.sign("127.0.0.1");
+    let pem = ca.sign("127.0.0.1");
     fs::write(path("tls.crt"), pem.certificate).unwrap();
     fs::write(path("tls.key"), pem.private_key).unwrap();
-    fs::write(path("ca.crt"), authority.pem()).unwrap();
+    fs::write(path("ca.crt"), ca.pem()).unwrap();
     let files =
         CertificateFiles { section: "tls", certificate: path("tls.crt"), private_key: path("tls.key") };
     let certificate = Arc::new(NodeCertificate::load(files, Environment::system()).unwrap());
@@ -266,8 +271,8 @@ fn secured(node: u64, authority: &Authority, is_strict: bool) -> TcpTransport {
 
 #[tokio::test]
 async fn peers_authenticate_by_ca_and_can_migrate_to_tls() {
-    let (own, foreign) = (Authority::new(), Authority::new());
-    for (dialler, listening, is_connected) in [
+    let (own, foreign) = (CertificateAuthority::new(), CertificateAuthority::new());
+    for (dialer, listening, is_connected) in [
         (secured(1, &own, true), secured(2, &own, true), true),
         (secured(1, &own, false), secured(2, &own, true), true),
         (secured(1, &own, true), secured(2, &own, false), true),
@@ -281,7 +286,7 @@ async fn peers_authenticate_by_ca_and_can_migrate_to_tls() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, stop) = (listener.local_addr().unwrap().to_string(), CancellationToken::new());
         let serving = TaskTracker::new().spawn(listening.serve(listener, stop.clone()));
-        let response = timeout(DEADLINE, dialler.inquire(2, &address)).await.expect("request timed out");
+        let response = timeout(DEADLINE, dialer.request_state(2, &address)).await.expect("request timed out");
         assert_eq!(response.is_ok(), is_connected, "{response:?}");
         stop.cancel();
         timeout(DEADLINE, serving).await.expect("shutdown timed out").unwrap();

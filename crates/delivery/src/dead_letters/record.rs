@@ -196,9 +196,15 @@ mod tests {
     #[test]
     fn dead_letter_round_trips_and_rejects_invalid_bytes() {
         let bytes = Bytes::from(record().encode());
-        let letter = DeadLetter::decode(&bytes).unwrap();
-        assert_eq!((letter.reason, letter.attempts, letter.offset), ("attempts_exhausted", 10, Offset(258)));
-        assert_eq!((letter.detail.as_str(), letter.event.as_ref()), ("http_status 503: busy", &b"event"[..]));
+        let dead_letter = DeadLetter::decode(&bytes).unwrap();
+        assert_eq!(
+            (dead_letter.reason, dead_letter.attempts, dead_letter.offset),
+            ("attempts_exhausted", 10, Offset(258))
+        );
+        assert_eq!(
+            (dead_letter.detail.as_str(), dead_letter.event.as_ref()),
+            ("http_status 503: busy", &b"event"[..])
+        );
         let event_at = FIXED_BYTES + record().detail.len();
         let malformed = DecodeError::Malformed(Malformed("dead letter"));
         for length in 0..event_at {
@@ -219,7 +225,7 @@ mod tests {
         for number in 1..=u8::MAX {
             let Some(reason) = Reason::from_number(number) else { continue };
             let bytes = Bytes::from(DeadLetterRecord { reason, ..record() }.encode());
-            assert_eq!(DeadLetter::decode(&bytes).map(|letter| letter.reason), Ok(reason.name()));
+            assert_eq!(DeadLetter::decode(&bytes).map(|dead_letter| dead_letter.reason), Ok(reason.name()));
         }
     }
 }

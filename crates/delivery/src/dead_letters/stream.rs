@@ -1,4 +1,4 @@
-//! Access to the `dead-letters` stream. A dead letter is written before its event is settled as dead-lettered.
+//! Access to the `dead-dead_letters` stream. A dead letter is written before its event is settled as dead-lettered.
 
 use std::ops::Range;
 
@@ -9,7 +9,7 @@ use fanfare_partition::{
     AccountFilter, AppendError, Partition, ReadError, Reason, RecordBatchBuilder, StartRedrive,
 };
 
-use super::{DeadLetter, DeadLetterKey, DeadLetterRecord, LetterPage, StoredLetter};
+use super::{DeadLetter, DeadLetterKey, DeadLetterRecord, StoredDeadLetter, StoredDeadLetterPage};
 
 /// Size of one log read for a redrive.
 const READ_BYTES: u64 = 256 << 10;
@@ -73,10 +73,10 @@ impl DeadLetterStream {
         };
         Ok(stored
             .and_then(|event| DeadLetter::from_stored(&partition, &event).ok())
-            .map(|letter| letter.settled_as))
+            .map(|dead_letter| dead_letter.settled_as))
     }
 
-    /// Returns the listed dead letters within `range` that `takes` selects. Undecodable ones are skipped and stay in
+    /// Returns the listed dead letters within `range` that `matches` selects. Undecodable ones are skipped and stay in
     /// the queue.
     ///
     /// # Errors
@@ -86,30 +86,30 @@ impl DeadLetterStream {
         partition: &Partition,
         of: &StartRedrive,
         range: Range<Offset>,
-        takes: impl Fn(&DeadLetter) -> bool,
-    ) -> Result<LetterPage, DeadLetterError> {
+        matches: impl Fn(&DeadLetter) -> bool,
+    ) -> Result<StoredDeadLetterPage, DeadLetterError> {
         let from = range.start.max(partition.positions().borrow().log_start).min(range.end);
         if from == range.end {
-            return Ok(LetterPage { letters: Vec::new(), next: from });
+            return Ok(StoredDeadLetterPage { dead_letters: Vec::new(), next: from });
         }
         let chunk = partition.read(from, AccountFilter::One(of.account), READ_BYTES).await?;
-        let mut letters: Vec<StoredLetter> = Vec::new();
+        let mut dead_letters: Vec<StoredDeadLetter> = Vec::new();
         let events = chunk.batches.iter().flat_map(|batch| batch.events());
         for event in events.take_while(|event| event.offset < range.end) {
-            let Ok(mut letter) = DeadLetter::from_stored(partition, &event) else { continue };
-            let is_chosen = letter.subscription == of.subscription
+            let Ok(mut dead_letter) = DeadLetter::from_stored(partition, &event) else { continue };
+            let is_chosen = dead_letter.subscription == of.subscription
                 && !partition.is_withdrawn(event.offset)
-                && takes(&letter);
+                && matches(&dead_letter);
             if !is_chosen {
                 continue;
             }
-            if letters.len() == REDRIVE_PAGE_MAX {
-                return Ok(LetterPage { letters, next: event.offset });
+            if dead_letters.len() == REDRIVE_PAGE_MAX {
+                return Ok(StoredDeadLetterPage { dead_letters, next: event.offset });
             }
-            letter.event = Bytes::copy_from_slice(&letter.event);
-            letters.push(StoredLetter { offset: event.offset, key: event.header.key, letter });
+            dead_letter.event = Bytes::copy_from_slice(&dead_letter.event);
+            dead_letters.push(StoredDeadLetter { offset: event.offset, key: event.header.key, dead_letter });
         }
-        Ok(LetterPage { letters, next: chunk.next.max(from.plus(1)).min(range.end) })
+        Ok(StoredDeadLetterPage { dead_letters, next: chunk.next.max(from.plus(1)).min(range.end) })
     }
 
     /// Returns the partition that stores the account's dead letters and redrives. If the stream has no partitions yet, the

@@ -39,7 +39,7 @@ use fanfare_partition::{
 };
 use fanfare_raft::Host;
 use fanfare_sinks::{
-    Delivery as Delivered, EgressPolicy, Failure, Outcome as Answer,
+    Delivery as Delivered, EgressPolicy, Failure, Outcome as SinkOutcome,
     memory::{MemorySink, Network},
 };
 use tokio::time::{interval, timeout};
@@ -208,16 +208,16 @@ impl World {
             let opened = Partition::open(alone, &host, options.clone(), &budgets, tasks).await.unwrap();
             let mut role = opened.role();
             let leads = role.wait_for(|role| matches!(role, Role::Leader { .. }));
-            timeout(DEADLINE, leads).await.expect("it leads in time").unwrap();
+            timeout(DEADLINE, leads).await.expect("it becomes the leader in time").unwrap();
             opened
         };
         let mut events = Vec::new();
         for index in 0..PARTITIONS {
             events.push(open(PartitionId::events(index), &partition).await);
         }
-        let letters =
+        let dead_letter_options =
             PartitionOptions { retention_bytes: u64::MAX, quota: Some(dead_letter_quota), ..partition };
-        let dead_letters = open(PartitionId::dead_letters(0), &letters).await;
+        let dead_letters = open(PartitionId::dead_letters(0), &dead_letter_options).await;
         let here = events.iter().chain([&dead_letters]);
         let here = here.map(|partition| (partition.id(), Location::Local(partition.clone())));
         let locations = watch::Sender::new(Arc::new(here.collect::<Locations>()));
@@ -264,7 +264,7 @@ impl World {
     }
 
     fn tenant(&self) -> Tenant {
-        self.catalog.authenticate(&self.key).expect("the key was made here")
+        self.catalog.authenticate(&self.key).expect("the test created the key")
     }
 
     fn sink(&self, name: &str) -> Arc<MemorySink> {
@@ -349,7 +349,7 @@ impl World {
 
     /// Publishes deliverable `order` events, numbered from 10,000, until `dead_letters` others are dead-lettered. Each
     /// delivery shows that the sink is healthy. `before` events were published earlier. Returns the number published.
-    async fn deliver_until_given_up(
+    async fn deliver_until_dead_lettered(
         &self,
         subscription: &Subscription,
         before: u64,
@@ -372,7 +372,7 @@ impl World {
         };
         timeout(DEADLINE, waited)
             .await
-            .unwrap_or_else(|_| panic!("waited in vain: {:#?}", self.stats(subscription)))
+            .unwrap_or_else(|_| panic!("timed out waiting: {:#?}", self.stats(subscription)))
     }
 
     /// Waits for a condition of the subscription's stats.
@@ -393,7 +393,7 @@ impl World {
         };
         timeout(DEADLINE, waited)
             .await
-            .unwrap_or_else(|_| panic!("waited in vain: {:#?}", self.stats(subscription)))
+            .unwrap_or_else(|_| panic!("timed out waiting: {:#?}", self.stats(subscription)))
     }
 
     /// Waits until `matched` events are matched and settled, and the replicated counters agree.
@@ -501,12 +501,12 @@ fn subscription(sink: &Sink, types: &[&str]) -> NewSubscription {
     }
 }
 
-fn rejected() -> Answer {
-    Answer::Rejected { why: Failure::new(Failure::HTTP_STATUS, "bad request").with_status(400) }
+fn rejected() -> SinkOutcome {
+    SinkOutcome::Rejected { why: Failure::new(Failure::HTTP_STATUS, "bad request").with_status(400) }
 }
 
-fn busy(message: &str) -> Answer {
-    Answer::Retry { after: None, why: Failure::new(Failure::HTTP_STATUS, message).with_status(503) }
+fn busy(message: &str) -> SinkOutcome {
+    SinkOutcome::Retry { after: None, why: Failure::new(Failure::HTTP_STATUS, message).with_status(503) }
 }
 
 /// A CloudEvent with JSON text as its data; its id is `number`.

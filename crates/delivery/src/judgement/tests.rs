@@ -23,7 +23,7 @@ fn source(key: KeyHash) -> KeySource {
 }
 
 fn why(status: u16) -> Failure {
-    Failure { class: "test", status, message: String::new(), answer: None }
+    Failure { class: "test", status, message: String::new(), response_body: None }
 }
 
 fn failure() -> Outcome {

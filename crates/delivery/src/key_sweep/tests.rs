@@ -119,7 +119,7 @@ proptest! {
                 prop_assert!(scanned.scanned_to.0 >= positions[&key] && !scanned.failed);
                 positions.insert(key, scanned.scanned_to.0);
             }
-            prop_assert!(positions.values().sum::<u64>() > before, "a pass gets on");
+            prop_assert!(positions.values().sum::<u64>() > before, "each pass makes progress");
             passes += 1;
         }
         for key in 0..6 {

@@ -169,7 +169,7 @@ impl PartitionLeader {
                 draining.extend(machine.drains_sink().then_some((subscription.account, subscription.id)));
             });
         }
-        self.take_subscriptions(&draining);
+        self.sync_subscriptions(&draining);
         Ok(())
     }
 
@@ -186,7 +186,7 @@ mod tests {
     use bytes::Bytes;
     use fanfare_model::{AccountId, KeyHash, SubscriptionId, Timestamp};
     use fanfare_partition::Outcome;
-    use fanfare_sinks::Outcome as Answer;
+    use fanfare_sinks::Outcome as SinkOutcome;
 
     use super::*;
     use crate::{
@@ -201,7 +201,7 @@ mod tests {
 
     const START: Offset = Offset(10);
     /// Large enough that two fully settled subscriptions do not fill it.
-    const ROOM_FOR_THREE: usize = 380;
+    const BYTES_FOR_THREE: usize = 380;
 
     fn values() -> InputValues {
         InputValues { now_ms: 0, fan_out_offset: START.plus(2), random: 1 }
@@ -234,7 +234,8 @@ mod tests {
         let [Action::StartAttempt { items, .. }] = <[Action; 1]>::try_from(actions).unwrap() else {
             panic!("an attempt starts")
         };
-        let results = items.into_iter().map(|item| AttemptResult { item, outcome: Answer::OK }).collect();
+        let results =
+            items.into_iter().map(|item| AttemptResult { item, outcome: SinkOutcome::OK }).collect();
         on(subscription, SubscriptionEvent::AttemptFinished { results, atomic: false });
     }
 
@@ -261,13 +262,13 @@ mod tests {
         subscriptions.iter().for_each(|subscription| deliver_one(subscription));
         hand_over(&subscriptions[4], START.plus(1));
 
-        let first = AdvanceBatch::pack(subscriptions.iter().cloned(), values(), ROOM_FOR_THREE);
+        let first = AdvanceBatch::pack(subscriptions.iter().cloned(), values(), BYTES_FOR_THREE);
         assert_eq!(numbers(&first.subscriptions), [4, 0, 1], "the one with a new match is the first");
         assert_eq!(numbers(&first.unfit), [2, 3, 5]);
         apply(&first);
         deliver_one(&subscriptions[4]);
         let waiting = first.unfit.into_iter().chain([subscriptions[4].clone()]);
-        let second = AdvanceBatch::pack(waiting, values(), ROOM_FOR_THREE);
+        let second = AdvanceBatch::pack(waiting, values(), BYTES_FOR_THREE);
         assert_eq!(numbers(&second.subscriptions), [2, 3, 5], "subscriptions that did not fit come first");
         assert_eq!(numbers(&second.unfit), [4]);
         let delivered = second.cursors.iter().map(|cursor| cursor.settled.get(&Outcome::Delivered).copied());

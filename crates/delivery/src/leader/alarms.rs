@@ -33,7 +33,7 @@ impl LossAlarms {
             let route = locked.sink.as_ref().map(|sink| subscription.route(sink));
             let oldest = locked.machine.oldest_append_time();
             drop(locked);
-            let tell = |code, message: String| {
+            let report = |code, message: String| {
                 if let Some(route) = route {
                     context.delivery.sinks.recorder.error(
                         route,
@@ -54,7 +54,7 @@ impl LossAlarms {
             };
             if threshold > before.threshold {
                 let (pending, left) = (counters.pending(), retention_ms.saturating_sub(age_ms) / 1000);
-                tell(
+                report(
                     ErrorCode::EXPIRING,
                     format!(
                         "the oldest of {pending} pending events has used {threshold}% of its retention period and expires in {left}s"
@@ -63,7 +63,7 @@ impl LossAlarms {
             }
             // Expirations found by the first check happened under earlier leaders.
             if self.0.is_some() && expired > before.expired {
-                tell(ErrorCode::EXPIRED, format!("{expired} events expired without being dead-lettered"));
+                report(ErrorCode::EXPIRED, format!("{expired} events expired without being dead-lettered"));
             }
             if threshold > 0 || expired > 0 {
                 raised.insert(subscription.id, RaisedAlarm { threshold, expired });

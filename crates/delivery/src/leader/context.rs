@@ -40,7 +40,7 @@ pub(crate) struct LeaderContext {
     pub(crate) progress: ProgressQueue,
     /// Events below this offset may have a dead letter whose advance was never committed. It starts at the high
     /// watermark when leadership began, because an earlier leader may have written such dead letters.
-    letters_below: AtomicU64,
+    dead_letters_below: AtomicU64,
     /// Only the leader modifies this.
     subscriptions: RwLock<SubscriptionMap>,
     fan_out_offset: AtomicU64,
@@ -78,7 +78,7 @@ impl LeaderContext {
         fan_out_offset: Offset,
         cancel: CancellationToken,
     ) -> Self {
-        let letters_below = AtomicU64::new(partition.positions().borrow().high_watermark.0);
+        let dead_letters_below = AtomicU64::new(partition.positions().borrow().high_watermark.0);
         let draws = AtomicU64::new(delivery.seed.rotate_left(u32::from(partition.id().index)));
         Self {
             delivery,
@@ -86,7 +86,7 @@ impl LeaderContext {
             tasks: TaskTracker::new(),
             cancel,
             progress: ProgressQueue::default(),
-            letters_below,
+            dead_letters_below,
             subscriptions: RwLock::default(),
             fan_out_offset: AtomicU64::new(fan_out_offset.0),
             draws,
@@ -103,18 +103,18 @@ impl LeaderContext {
     }
 
     /// Returns true if the unsettled event may already have a dead letter, which must be checked before an attempt.
-    pub(crate) fn may_have_letter(&self, offset: Offset) -> bool {
-        offset.0 < self.letters_below.load(Ordering::SeqCst)
+    pub(crate) fn may_have_dead_letter(&self, offset: Offset) -> bool {
+        offset.0 < self.dead_letters_below.load(Ordering::SeqCst)
     }
 
     /// Returns the initial check state for an event that the fan-out matched.
     pub(super) fn check_of(&self, offset: Offset, pin: Option<Arc<SchemaPin>>) -> SchemaCheck {
-        if self.may_have_letter(offset) { SchemaCheck::of_inherited(pin) } else { SchemaCheck::of(pin) }
+        if self.may_have_dead_letter(offset) { SchemaCheck::of_inherited(pin) } else { SchemaCheck::of(pin) }
     }
 
     /// Records that a dead letter write for the event had an unknown outcome.
-    pub(super) fn set_may_have_letter(&self, offset: Offset) {
-        self.letters_below.fetch_max(offset.plus(1).0, Ordering::SeqCst);
+    pub(super) fn set_may_have_dead_letter(&self, offset: Offset) {
+        self.dead_letters_below.fetch_max(offset.plus(1).0, Ordering::SeqCst);
     }
 
     /// Returns the oldest offset still needed by an account that is within its share of the log. Traffic from other

@@ -42,7 +42,7 @@ impl Chosen {
     /// Returns the event from `batch` in the form that a subscription receives.
     fn matched(
         &self,
-        reach: Reach,
+        reach: AccountScope,
         schema: SchemaCheck,
         memory: &AccountMemory,
         batch: &StoredBatch,
@@ -50,10 +50,10 @@ impl Chosen {
         let StoredEvent { offset, append_time, header: RecordHeader { key, .. }, .. } = self.event;
         let read = &self.event.bytes;
         let held = match reach {
-            Reach::Account => {
+            AccountScope::Account => {
                 self.bytes.get_or_init(|| memory.try_hold(read.len(), || detached(read, batch.size_bytes())))
             }
-            Reach::Family => self
+            AccountScope::Family => self
                 .attributed
                 .get_or_init(|| memory.try_hold(read.len(), || with_account(read, batch.account).into())),
         };
@@ -71,18 +71,18 @@ impl Chosen {
 
 /// The accounts whose events a subscription receives.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Reach {
+enum AccountScope {
     Account,
     Family,
 }
 
 /// The subscriptions that may match the events of one account.
-type Candidates<'a> = [Option<(Reach, &'a AccountIndex<Arc<Subscription>>)>; 2];
+type Candidates<'a> = [Option<(AccountScope, &'a AccountIndex<Arc<Subscription>>)>; 2];
 
 /// A subscription that matches an event.
 struct Match<'a> {
     subscription: &'a Arc<Subscription>,
-    reach: Reach,
+    reach: AccountScope,
     slot: SlotId,
     /// Index among the chosen events.
     event: usize,
@@ -99,7 +99,8 @@ impl PartitionLeader {
         let mut matched_bytes = self.pipeline.matched_bytes;
         let mut end = chunk.next;
         for batch in &chunk.batches {
-            let followed = [(Reach::Account, batch.account), (Reach::Family, batch.account.family())];
+            let followed =
+                [(AccountScope::Account, batch.account), (AccountScope::Family, batch.account.family())];
             let filters = followed.map(|(reach, id)| Some((reach, self.index.account(id)?)));
             if filters.iter().any(Option::is_some) {
                 let passed = self.hand_over(batch, filters, &mut matched_bytes);

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The maximum number of concurrent attachment changes.
-const CHANGES_AT_ONCE: usize = 64;
+const CONCURRENT_CHANGES_MAX: usize = 64;
 const RETRY: Duration = Duration::from_secs(1);
 
 /// A command that brings the partition in line with the catalog.
@@ -32,7 +32,7 @@ pub(super) struct Changed {
 
 impl PartitionLeader {
     /// Processes catalog changes. Pauses and sink changes apply immediately, and the rest are queued as commands.
-    pub(super) fn take_catalog(&mut self) {
+    pub(super) fn apply_catalog(&mut self) {
         let view = self.catalog.borrow_and_update().clone();
         if !self.is_as_new_as_attachments(&view) {
             return;
@@ -50,19 +50,19 @@ impl PartitionLeader {
             affected.extend(affected_subscriptions(old, new).into_iter().map(|id| (*account, id)));
         }
         self.seen = view;
-        self.take_subscriptions(&affected);
+        self.sync_subscriptions(&affected);
         self.slot.notify();
     }
 
     /// Returns true if progress must be replicated before the next changes, while the fan-out is paused. This covers
     /// matches under filters that are changing and settlements of subscriptions that are ending. One advance is enough.
     /// Other subscriptions' settlements are not awaited, because they may never stop.
-    pub(super) fn owes_progress(&self) -> bool {
+    pub(super) fn must_replicate_progress(&self) -> bool {
         if !self.pipeline.caught_up && !self.context.progress.is_empty() {
             return true;
         }
         let subscriptions = self.context.subscriptions();
-        self.pipeline.due_changes().take(CHANGES_AT_ONCE).any(|change| {
+        self.pipeline.due_changes().take(CONCURRENT_CHANGES_MAX).any(|change| {
             subscriptions.get(change.account(), change.subscription()).is_some_and(|subscription| {
                 let locked = subscription.lock();
                 locked.machine.is_detached() && locked.progress_queued
@@ -71,11 +71,13 @@ impl PartitionLeader {
     }
 
     pub(super) fn begin_reconciling(&mut self) {
-        let changes = self.pipeline.take_due_changes(CHANGES_AT_ONCE);
+        let changes = self.pipeline.take_due_changes(CONCURRENT_CHANGES_MAX);
         let partition = self.context.partition.clone();
         self.pipeline.running = Some(Box::pin(async move {
             let apply = |change| apply(partition.clone(), change);
-            Finished::Reconciled(stream::iter(changes).map(apply).buffered(CHANGES_AT_ONCE).collect().await)
+            Finished::Reconciled(
+                stream::iter(changes).map(apply).buffered(CONCURRENT_CHANGES_MAX).collect().await,
+            )
         }));
     }
 
@@ -89,12 +91,12 @@ impl PartitionLeader {
                 (Change::Detach { subscription, account, .. }, Ok(_)) => {
                     self.on_detached(subscription, account);
                 }
-                (change, Err(CommandError::Refused(refusal))) => {
+                (change, Err(CommandError::Rejected(rejection))) => {
                     let (partition, subscription) = (self.context.partition.id(), change.subscription());
-                    if refusal == Rejection::Filter {
+                    if rejection == Rejection::Filter {
                         tracing::warn!(%partition, %subscription, "subscription has too many filters; deferring the event type change until the backlog drains");
                     } else {
-                        tracing::error!(%partition, ?change, %refusal, "subscription change was rejected; retrying in a second");
+                        tracing::error!(%partition, ?change, %rejection, "subscription change was rejected; retrying in a second");
                     }
                     self.pipeline.postponed.insert(subscription, Instant::now() + RETRY);
                 }
@@ -107,7 +109,7 @@ impl PartitionLeader {
                 (_, Err(_)) | (Change::Attach(_), Ok(None)) => return Err(Exit::Failed),
             }
         }
-        self.take_subscriptions(&affected);
+        self.sync_subscriptions(&affected);
         self.slot.notify();
         Ok(())
     }
@@ -123,7 +125,7 @@ impl PartitionLeader {
     }
 
     /// Updates these subscriptions, their index entries and their pending changes to match the last processed catalog.
-    pub(super) fn take_subscriptions(&mut self, ids: &BTreeSet<(AccountId, SubscriptionId)>) {
+    pub(super) fn sync_subscriptions(&mut self, ids: &BTreeSet<(AccountId, SubscriptionId)>) {
         self.pipeline.changes.retain(|change| !ids.contains(&(change.account(), change.subscription())));
         let (seen, here) = (self.seen.clone(), self.context.partition.id().index);
         for &(account, id) in ids {
@@ -144,7 +146,7 @@ impl PartitionLeader {
                     self.pipeline.changes.push_back(Change::attach(config));
                 }
                 (Some(subscription), Some((config, view))) => {
-                    self.equip(&subscription, config, view);
+                    self.configure_subscription(&subscription, config, view);
                     if subscription.lock().attached_filters.revision() < config.revision {
                         self.pipeline.changes.push_back(Change::attach(config));
                     }
@@ -154,7 +156,7 @@ impl PartitionLeader {
     }
 
     /// Sets the subscription's sink and compiles its attached filters with their pinned schemas.
-    fn equip(
+    fn configure_subscription(
         &mut self,
         subscription: &Arc<Subscription>,
         config: &fanfare_model::Subscription,

@@ -14,7 +14,7 @@ use crate::subscription::event::SubscriptionEvent;
 pub(super) struct Trims {
     target: Option<Offset>,
     /// Whether events below the target may have changed since the last check.
-    look: bool,
+    needs_check: bool,
     next_check: Instant,
     trimmed_at: Option<Instant>,
     dedup_is_short: bool,
@@ -25,7 +25,7 @@ impl Default for Trims {
     fn default() -> Self {
         Self {
             target: None,
-            look: false,
+            needs_check: false,
             next_check: Instant::now(),
             trimmed_at: None,
             dedup_is_short: false,
@@ -41,7 +41,7 @@ impl Trims {
 
     /// Records that progress was replicated.
     pub(super) fn advanced(&mut self) {
-        self.look = true;
+        self.needs_check = true;
     }
 }
 
@@ -58,13 +58,13 @@ impl PartitionLeader {
         if self.draining {
             return;
         }
-        self.tell_dedup();
+        self.report_short_dedup_window();
         self.trims.alarms.check(&self.context);
         let lately = self.trims.trimmed_at.is_some_and(|at| now < at + interval);
         let target = self.context.partition.decide_trim(self.context.protected_from());
-        self.trims.target = target.filter(|target| !lately || self.frees_much(*target));
+        self.trims.target = target.filter(|target| !lately || self.frees_quarter_of_log(*target));
         let Some(target) = self.trims.target else { return };
-        self.trims.look = true;
+        self.trims.needs_check = true;
         if self.context.delivery.options.paused {
             // While deliveries are paused, pending events prevent trimming.
             return;
@@ -79,7 +79,7 @@ impl PartitionLeader {
     }
 
     /// Logs a warning when the deduplication window becomes shorter than configured.
-    fn tell_dedup(&mut self) {
+    fn report_short_dedup_window(&mut self) {
         let partition = &self.context.partition;
         let shortened = partition.dedup_shortened_ms();
         if let Some(length_ms) = shortened.filter(|_| !self.trims.dedup_is_short) {
@@ -93,7 +93,7 @@ impl PartitionLeader {
     }
 
     /// Returns true if the trim would free a quarter of the log, in which case it should not be delayed.
-    fn frees_much(&self, target: Offset) -> bool {
+    fn frees_quarter_of_log(&self, target: Offset) -> bool {
         let Positions { log_start, high_watermark, .. } = *self.positions.borrow();
         target.since(log_start) >= high_watermark.since(log_start) / 4
     }
@@ -102,8 +102,8 @@ impl PartitionLeader {
     /// those settlements are not replicated yet. Waiting until all progress is replicated instead could take as long as
     /// deliveries continue.
     pub(super) fn begin_trim(&mut self) {
-        let Some(target) = self.trims.target.filter(|_| self.trims.look) else { return };
-        self.trims.look = false;
+        let Some(target) = self.trims.target.filter(|_| self.trims.needs_check) else { return };
+        self.trims.needs_check = false;
         let settled = self.pipeline.frontier >= target
             && self.context.subscriptions().iter().all(|subscription| {
                 let oldest = subscription.lock().machine.low_water();
@@ -127,8 +127,8 @@ impl PartitionLeader {
                 Ok(())
             }
             // A settlement below the target is not replicated yet. The next check retries.
-            Err(CommandError::Refused(refusal)) => {
-                tracing::debug!(partition = %self.context.partition.id(), %refusal, "trim was rejected; retrying at the next check");
+            Err(CommandError::Rejected(rejection)) => {
+                tracing::debug!(partition = %self.context.partition.id(), %rejection, "trim was rejected; retrying at the next check");
                 Ok(())
             }
             Err(_) => Err(Exit::Failed),

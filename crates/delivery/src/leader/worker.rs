@@ -91,7 +91,7 @@ struct BreakerWatch {
     sink: Arc<OpenSink>,
     changes: watch::Receiver<()>,
     /// Whether the last attempt freed capacity that other workers may be waiting for.
-    has_made_room: bool,
+    has_freed_capacity: bool,
 }
 
 /// What to do after starting all possible actions.
@@ -132,7 +132,7 @@ impl Worker {
         let timer = sleep_until(Instant::now());
         tokio::pin!(timer);
         loop {
-            self.give_way().await;
+            self.yield_if_needed().await;
             // Subscribe before checking the breaker, so that no change is missed.
             self.watch_breaker();
             let wake_at_ms = match self.start_actions() {
@@ -169,9 +169,9 @@ impl Worker {
     }
 
     /// Yields to other tasks while the subscription lags, and measures the scheduler delay.
-    async fn give_way(&mut self) {
+    async fn yield_if_needed(&mut self) {
         // Otherwise this worker could repeatedly retake the capacity before the others are woken.
-        if self.breaker.as_mut().is_some_and(|watched| std::mem::take(&mut watched.has_made_room)) {
+        if self.breaker.as_mut().is_some_and(|watched| std::mem::take(&mut watched.has_freed_capacity)) {
             return yield_now().await;
         }
         if self.attempts_running > 0 && self.subscription.lock().machine.is_lagging() {
@@ -191,7 +191,7 @@ impl Worker {
                 *breaker = sink.map(|sink| BreakerWatch {
                     changes: sink.breaker.watch(),
                     sink,
-                    has_made_room: false,
+                    has_freed_capacity: false,
                 });
             }
         }
@@ -235,13 +235,13 @@ impl Worker {
                 });
             let may_attempt = wants_attempt && self.lease.allows_attempt();
             if !may_attempt || locked.machine.awake().is_some_and(|machine| self.is_held_back(machine)) {
-                self.permits.give_back();
+                self.permits.release();
                 return;
             }
-            let Some(open) = locked.sink.clone() else { return self.permits.give_back() };
-            let Ok(sink) = &open.sink else { return self.permits.give_back() };
+            let Some(open) = locked.sink.clone() else { return self.permits.release() };
+            let Ok(sink) = &open.sink else { return self.permits.release() };
             let Some(permit) = self.permits.take(&context.delivery, &open) else { return };
-            let granted = SubscriptionEvent::PermitGranted(sink.abilities());
+            let granted = SubscriptionEvent::PermitGranted(sink.capabilities());
             locked.run(context.input_values(), &mut self.actions, |machine, inputs, actions| {
                 machine.on(granted, inputs, actions);
             });
@@ -251,7 +251,7 @@ impl Worker {
             self.run_granted(&open, permit);
         }
         // Shutdown counts in-flight requests by the permits held.
-        self.permits.give_back();
+        self.permits.release();
     }
 
     /// Runs the actions that follow a permit.
@@ -288,7 +288,7 @@ impl Worker {
         match action {
             Action::StartAttempt { .. } => unreachable!("an attempt follows a permit"),
             Action::CheckSchemas(events)
-                if events.iter().any(|event| self.context.may_have_letter(event.offset)) =>
+                if events.iter().any(|event| self.context.may_have_dead_letter(event.offset)) =>
             {
                 let (context, subscription) = (self.context.clone(), self.subscription.clone());
                 self.running.push(Box::pin(work::check_inherited(context, subscription, events)));
@@ -349,7 +349,7 @@ impl Worker {
         let context = self.context.clone();
         let events =
             items.iter().map(|item| work::delivery(&item.event, context.partition.id().index)).collect();
-        let atomic = open.sink.as_ref().is_ok_and(|sink| sink.abilities().atomic_batch);
+        let atomic = open.sink.as_ref().is_ok_and(|sink| sink.capabilities().atomic_batch);
         let (lease, subscription) = (self.lease.lease.clone(), self.subscription.clone());
         self.attempts_running += 1;
         self.running.push(Box::pin(async move {
@@ -379,7 +379,8 @@ impl Worker {
                 self.attempts_running =
                     self.attempts_running.checked_sub(1).expect("an attempt that ends has begun");
                 if let Some(watched) = &mut self.breaker {
-                    watched.has_made_room = self.attempts_running == 0 && watched.sink.breaker.is_contended();
+                    watched.has_freed_capacity =
+                        self.attempts_running == 0 && watched.sink.breaker.is_contended();
                 }
                 let watched = self.breaker.as_ref().map(|watched| &watched.sink);
                 let watched = watched.map(|sink| (sink.clone(), sink.breaker.lock().outage()));
@@ -396,7 +397,7 @@ impl Worker {
             Completion::Read { result: Ok(result), memory, .. } => {
                 self.on(match memory {
                     MemoryState::Sufficient => SubscriptionEvent::MemoryFreed,
-                    MemoryState::Short => SubscriptionEvent::MemoryRefused,
+                    MemoryState::Short => SubscriptionEvent::MemoryDenied,
                 });
                 if let ReadResult::Keys { error: Some(error), .. } = &result {
                     self.log_failed_read(error);
@@ -410,7 +411,7 @@ impl Worker {
             Completion::Checked(events) => SubscriptionEvent::SchemasChecked(events),
             Completion::DeadLetter { request, result: Ok(()) } => {
                 self.dead_letter_failure = None;
-                sink_log::given_up(&self.context, &self.subscription, &request);
+                sink_log::dead_lettered(&self.context, &self.subscription, &request);
                 SubscriptionEvent::DeadLetterWritten(request)
             }
             Completion::DeadLetter { request, result: Err(error) } => {
@@ -420,8 +421,8 @@ impl Worker {
                     _ => DeadLetterFailure::Unavailable,
                 };
                 if why == DeadLetterFailure::Unavailable {
-                    self.context.set_may_have_letter(request.item.event.offset);
-                    self.subscription.add_uncertain_letter(request.item.event.offset);
+                    self.context.set_may_have_dead_letter(request.item.event.offset);
+                    self.subscription.add_uncertain_dead_letter(request.item.event.offset);
                 }
                 // Held events fail repeatedly, so log only when the reason changes.
                 if self.dead_letter_failure.replace(why) != Some(why) {

@@ -40,7 +40,7 @@ async fn subscription_without_events_gets_one_while_others_of_its_account_hold_a
     let held = copies(&memory);
     let mut waiting = ReadMemory::new(memory.clone(), None);
     assert!(waiting.try_copy(EVENT).is_none() && waiting.is_short());
-    assert!(!waiting.wait_for_single_event().await, "the subscription has others to go on with");
+    assert!(!waiting.wait_for_single_event().await, "the subscription has other events to deliver");
     waiting.takes_single_event = true;
     assert!(waiting.wait_for_single_event().await);
     let single = waiting.try_copy(EVENT).expect("its memory is granted");
@@ -80,14 +80,18 @@ fn event_larger_than_the_account_budget_is_eventually_admitted() {
 fn parked_keys_have_an_account_limit_and_a_subscription_minimum() {
     let budget = budget();
     let memory = budget.of(account(1));
-    let parked = |room: &mut ParkedKeyRoom| (0..PARKED_KEYS_MAX).find(|&keys| !room.follow(keys));
-    let mut rooms = [memory.parked_key_room(), memory.parked_key_room()];
-    let first = parked(&mut rooms[0]).expect("one account does not get all");
+    let parked =
+        |reservation: &mut ParkedKeyReservation| (0..PARKED_KEYS_MAX).find(|&keys| !reservation.resize(keys));
+    let mut reservations = [memory.parked_key_reservation(), memory.parked_key_reservation()];
+    let first = parked(&mut reservations[0]).expect("one account does not get all");
     assert!((PARKED_KEYS_MAX / 10..=PARKED_KEYS_MAX / 8).contains(&first), "{first}");
-    assert_eq!(parked(&mut rooms[1]), Some(PARKED_KEYS_MIN));
-    assert_eq!(parked(&mut budget.of(account(2)).parked_key_room()), Some(first));
-    assert!(rooms[0].follow(0) && rooms[1].follow(PARKED_KEYS_MIN), "the room is given back");
-    drop(rooms);
+    assert_eq!(parked(&mut reservations[1]), Some(PARKED_KEYS_MIN));
+    assert_eq!(parked(&mut budget.of(account(2)).parked_key_reservation()), Some(first));
+    assert!(
+        reservations[0].resize(0) && reservations[1].resize(PARKED_KEYS_MIN),
+        "the reservation is released"
+    );
+    drop(reservations);
     assert_eq!(budget.0.parked_keys.used(), 0);
 }
 

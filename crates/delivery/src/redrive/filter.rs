@@ -38,12 +38,12 @@ impl DeadLetterFilter {
 
     /// Returns true if the filter selects the dead letter.
     #[must_use]
-    pub fn takes(&self, letter: &DeadLetter) -> bool {
-        let has_id = || u128::from_str_radix(&letter.id, 16).is_ok_and(|id| self.ids.contains(&id));
+    pub fn matches(&self, dead_letter: &DeadLetter) -> bool {
+        let has_id = || u128::from_str_radix(&dead_letter.id, 16).is_ok_and(|id| self.ids.contains(&id));
         (self.ids.is_empty() || has_id())
-            && (self.reasons.is_empty() || self.reasons.contains(&letter.settled_as))
-            && self.from.is_none_or(|from| letter.time >= from)
-            && self.before.is_none_or(|before| letter.time < before)
+            && (self.reasons.is_empty() || self.reasons.contains(&dead_letter.settled_as))
+            && self.from.is_none_or(|from| dead_letter.time >= from)
+            && self.before.is_none_or(|before| dead_letter.time < before)
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, VecDeque};
 use fanfare_model::{KeyHash, Offset};
 use parking_lot::Mutex;
 
-use crate::dead_letters::{LetterPage, StoredLetter};
+use crate::dead_letters::{StoredDeadLetter, StoredDeadLetterPage};
 
 /// The results collected so far for one page.
 #[derive(Default)]
 pub(super) struct Settled {
-    settled: Mutex<SettledLetters>,
+    settled: Mutex<SettledDeadLetters>,
 }
 
 #[derive(Default)]
-pub(super) struct SettledLetters {
+pub(super) struct SettledDeadLetters {
     /// Not yet replicated.
     pub(super) delivered: Vec<Offset>,
     /// The total for the whole page.
@@ -24,10 +24,10 @@ pub(super) struct SettledLetters {
 }
 
 /// Groups the dead letters by key, preserving their order.
-pub(super) fn key_queues(page: LetterPage) -> Vec<VecDeque<StoredLetter>> {
-    let mut queues: BTreeMap<KeyHash, VecDeque<StoredLetter>> = BTreeMap::new();
-    for letter in page.letters {
-        queues.entry(letter.key).or_default().push_back(letter);
+pub(super) fn key_queues(page: StoredDeadLetterPage) -> Vec<VecDeque<StoredDeadLetter>> {
+    let mut queues: BTreeMap<KeyHash, VecDeque<StoredDeadLetter>> = BTreeMap::new();
+    for dead_letter in page.dead_letters {
+        queues.entry(dead_letter.key).or_default().push_back(dead_letter);
     }
     queues.into_values().collect()
 }
@@ -44,10 +44,10 @@ impl Settled {
     }
 
     /// Returns the dead letters delivered since the last call, in offset order. Does not reset the `stayed` count.
-    pub(super) fn take(&self) -> SettledLetters {
+    pub(super) fn take(&self) -> SettledDeadLetters {
         let mut settled = self.settled.lock();
         let mut delivered = std::mem::take(&mut settled.delivered);
         delivered.sort_unstable();
-        SettledLetters { delivered, stayed: settled.stayed, last_failure: settled.last_failure.take() }
+        SettledDeadLetters { delivered, stayed: settled.stayed, last_failure: settled.last_failure.take() }
     }
 }

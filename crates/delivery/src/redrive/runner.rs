@@ -10,29 +10,29 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     filter::DeadLetterFilter,
-    letter::{LetterFate, LetterSender},
-    page::{Settled, SettledLetters, key_queues},
+    page::{Settled, SettledDeadLetters, key_queues},
+    sender::{DeadLetterSender, SendResult},
 };
 use crate::{
     context::DeliveryContext,
-    dead_letters::{DeadLetterError, LetterPage},
+    dead_letters::{DeadLetterError, StoredDeadLetterPage},
     leadership,
 };
 
 /// The interval at which to poll for redrives, in addition to notifications.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval for replicating progress within a page and checking for cancellation.
 const PROGRESS: Duration = Duration::from_millis(200);
 /// The retry delay after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 /// The maximum number of concurrent redrives per partition. Others wait.
-const AT_ONCE_MAX: usize = 16;
+const CONCURRENT_REDRIVES_MAX: usize = 16;
 
 /// An error that interrupts a redrive.
 #[derive(Debug, thiserror::Error)]
 enum WorkError {
     #[error(transparent)]
-    Letters(#[from] DeadLetterError),
+    DeadLetters(#[from] DeadLetterError),
     #[error(transparent)]
     Command(#[from] CommandError),
     #[error(transparent)]
@@ -70,7 +70,7 @@ async fn work_on_all(context: &Arc<DeliveryContext>, partition: &Partition, term
         let redrives = if is_draining { Vec::new() } else { partition.running_redrives() };
         for redrive in redrives {
             let id = redrive.start.id;
-            if known.len() < AT_ONCE_MAX && known.insert(id) {
+            if known.len() < CONCURRENT_REDRIVES_MAX && known.insert(id) {
                 let work = RedriveWork { context: context.clone(), partition: partition.clone(), term, id };
                 running.push(work.run());
             }
@@ -82,7 +82,7 @@ async fn work_on_all(context: &Arc<DeliveryContext>, partition: &Partition, term
             }
             () = context.draining.cancelled(), if !is_draining => {}
             () = context.redrive_started.notified() => {}
-            () = sleep(LOOK) => {}
+            () = sleep(POLL_INTERVAL) => {}
         }
     }
 }
@@ -109,14 +109,17 @@ impl RedriveWork {
     async fn work_on_page(&self, redrive: &Redrive) -> Result<(), WorkError> {
         let start = &redrive.start;
         let filter = DeadLetterFilter::decode(&start.filter)?;
-        let takes = |letter: &_| filter.takes(letter);
-        let letters = &self.context.dead_letters;
-        let page = letters.page(&self.partition, start, redrive.position..redrive.end, takes).await?;
+        let matches = |dead_letter: &_| filter.matches(dead_letter);
+        let dead_letters = &self.context.dead_letters;
+        let page = dead_letters.page(&self.partition, start, redrive.position..redrive.end, matches).await?;
         match start.kind {
             RedriveKind::Purge => {
-                let withdrawn = page.letters.iter().map(|stored| stored.offset).collect();
-                self.advance(page.next, SettledLetters { delivered: withdrawn, ..SettledLetters::default() })
-                    .await
+                let withdrawn = page.dead_letters.iter().map(|stored| stored.offset).collect();
+                self.advance(
+                    page.next,
+                    SettledDeadLetters { delivered: withdrawn, ..SettledDeadLetters::default() },
+                )
+                .await
             }
             RedriveKind::Deliver => {
                 let view = self.context.catalog.view();
@@ -131,9 +134,9 @@ impl RedriveWork {
     }
 
     /// Sends a page of dead letters, one at a time per key, and replicates the results.
-    async fn deliver(&self, redrive: &Redrive, page: LetterPage) -> Result<(), WorkError> {
+    async fn deliver(&self, redrive: &Redrive, page: StoredDeadLetterPage) -> Result<(), WorkError> {
         let (next, stop, settled) = (page.next, CancellationToken::new(), Settled::default());
-        let sender = LetterSender {
+        let sender = DeadLetterSender {
             context: &self.context,
             redrive: &redrive.start,
             partition: &self.partition,
@@ -146,9 +149,9 @@ impl RedriveWork {
             .map(|queue| async {
                 for stored in queue {
                     match sender.send(&stored).await {
-                        LetterFate::Delivered => settled.add_delivered(stored.offset),
-                        LetterFate::Stays(why) => settled.add_stayed(why),
-                        LetterFate::Unsettled => return,
+                        SendResult::Delivered => settled.add_delivered(stored.offset),
+                        SendResult::Stays(why) => settled.add_stayed(why),
+                        SendResult::Unsettled => return,
                     }
                 }
             })
@@ -168,7 +171,7 @@ impl RedriveWork {
                     }
                     let so_far = settled.take();
                     if !so_far.delivered.is_empty() {
-                        self.advance(redrive.position, SettledLetters { stayed: 0, ..so_far }).await?;
+                        self.advance(redrive.position, SettledDeadLetters { stayed: 0, ..so_far }).await?;
                     }
                 }
             }
@@ -176,13 +179,13 @@ impl RedriveWork {
         let rest = settled.take();
         if stop.is_cancelled() {
             // Remove the accepted dead letters from the list. The rest are resent, or stay if the redrive is cancelled.
-            return self.advance(redrive.position, SettledLetters { stayed: 0, ..rest }).await;
+            return self.advance(redrive.position, SettledDeadLetters { stayed: 0, ..rest }).await;
         }
         self.advance(next, rest).await
     }
 
-    async fn advance(&self, position: Offset, settled: SettledLetters) -> Result<(), WorkError> {
-        let SettledLetters { delivered, stayed, last_failure } = settled;
+    async fn advance(&self, position: Offset, settled: SettledDeadLetters) -> Result<(), WorkError> {
+        let SettledDeadLetters { delivered, stayed, last_failure } = settled;
         let progress = RedriveProgress { id: self.id, position, withdrawn: delivered, stayed, last_failure };
         Ok(self.partition.advance_redrive(self.term, progress).await?)
     }

@@ -5,7 +5,7 @@ use fanfare_partition::{Outcome, Reason};
 use super::{
     buffered_event::{BufferedEvent, DeadLetterRequest},
     event::{Action, Actions, DeadLetterFailure, Inputs, ReadAction},
-    parked_keys::{DueKeys, GivenUp, Permissions, Phase},
+    parked_keys::{DeadLetterCause, DueKeys, Permissions, Phase},
     state::{Candidate, Mode, SubscriptionState},
 };
 use crate::{backoff::probe_delay_ms, judgement::Allowed};
@@ -44,7 +44,7 @@ impl SubscriptionState {
         self.promote_parked(inputs, actions);
         self.admit_backlog(inputs);
         if self.expires() {
-            self.give_up_expired();
+            self.dead_letter_expired();
         }
         self.dead_letters.write(actions);
         let unchecked = self.window.take_unchecked();
@@ -91,7 +91,7 @@ impl SubscriptionState {
                 return;
             }
             (parked.phase, parked.retry_at_ms) = (Phase::Waiting, retry_at_ms);
-            parked.given_up = Some(GivenUp { reason, detail });
+            parked.dead_letter_cause = Some(DeadLetterCause { reason, detail });
             if parked.buffer.front().is_none_or(|first| first.offset != offset) {
                 parked.scanned_to = parked.scanned_to.max(offset.plus(1));
                 parked.buffer.push_front(item.event);
@@ -118,7 +118,8 @@ impl SubscriptionState {
             return self.window.start_reload().map(ReadAction::Reload);
         }
         // Read ahead even if the window is full. Otherwise it would run empty while waiting for the read.
-        if !self.window.has_room(0, self.parked_keys.queued_or_busy()) && !self.position.has_read_ahead() {
+        if !self.window.has_capacity(0, self.parked_keys.queued_or_busy()) && !self.position.has_read_ahead()
+        {
             return None;
         }
         let from = self.position.start_read(inputs.fan_out_offset)?;
@@ -136,29 +137,31 @@ impl SubscriptionState {
             now_ms: inputs.now_ms,
             read_retry_at_ms: self.position.read_retry_at_ms(),
             expire_below: self.expire_below,
-            attempts: if may_attempt { self.window.room(outside) } else { 0 },
+            attempts: if may_attempt { self.window.free_capacity(outside) } else { 0 },
             buffered_bytes_max: if is_full { 0 } else { self.options.window_bytes },
         };
         let DueKeys { candidates, sweep } = self.parked_keys.take_due(&permissions);
         for key in candidates {
-            match self.parked_keys.given_up(key) {
-                Some(GivenUp { reason, detail }) => self.give_up(Candidate::Parked(key), reason, detail),
+            match self.parked_keys.dead_letter_cause(key) {
+                Some(DeadLetterCause { reason, detail }) => {
+                    self.dead_letter_candidate(Candidate::Parked(key), reason, detail)
+                }
                 None => self.ready.push_back(Candidate::Parked(key)),
             }
         }
         if !sweep.is_empty() {
             let end = self.position.read_to(inputs.fan_out_offset);
-            let room = self.options.window_bytes.saturating_sub(buffered_bytes);
-            let scan = ReadAction::ScanKeys { keys: sweep, end, bytes_max: room.min(SWEEP_BYTES_MAX) };
+            let capacity = self.options.window_bytes.saturating_sub(buffered_bytes);
+            let scan = ReadAction::ScanKeys { keys: sweep, end, bytes_max: capacity.min(SWEEP_BYTES_MAX) };
             actions.work.push(Action::Read(scan));
         }
     }
 
-    fn give_up_expired(&mut self) {
+    fn dead_letter_expired(&mut self) {
         for candidate in std::mem::take(&mut self.ready) {
             match self.candidate_event(candidate).map(|event| event.offset) {
                 Some(offset) if offset < self.expire_below => {
-                    self.give_up(
+                    self.dead_letter_candidate(
                         candidate,
                         Reason::Retention,
                         "the retention period ended before the event was delivered".to_owned(),
@@ -170,9 +173,9 @@ impl SubscriptionState {
         }
     }
 
-    fn give_up(&mut self, candidate: Candidate, reason: Reason, detail: String) {
+    fn dead_letter_candidate(&mut self, candidate: Candidate, reason: Reason, detail: String) {
         if let Some(item) = self.begin(candidate) {
-            self.refuse(item, reason, detail);
+            self.dead_letter_without_attempt(item, reason, detail);
         }
     }
 

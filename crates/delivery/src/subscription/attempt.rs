@@ -3,19 +3,19 @@
 use fanfare_environment::{Bug, planted};
 use fanfare_model::KeyHash;
 use fanfare_partition::{Outcome as Settlement, Reason};
-use fanfare_sinks::Abilities;
+use fanfare_sinks::Capabilities;
 
 use super::{
     buffered_event::{AttemptItem, BufferedEvent, SchemaCheck},
     event::{Action, Actions, Inputs},
-    parked_keys::{GivenUp, Phase},
+    parked_keys::{DeadLetterCause, Phase},
     state::{Candidate, Mode, SubscriptionState},
 };
 use crate::{attempt::size_violation, judgement::Allowed};
 
 /// Capacity left in a batch.
 #[derive(Clone, Copy)]
-struct BatchRoom {
+struct BatchCapacity {
     events: usize,
     bytes: usize,
 }
@@ -50,21 +50,21 @@ impl SubscriptionState {
     /// Starts one attempt, if there is an event for it. Events that must not be sent become dead letters instead.
     pub(super) fn start_attempt(
         &mut self,
-        abilities: Abilities,
+        capabilities: Capabilities,
         inputs: &mut Inputs<'_>,
         actions: &mut Actions,
     ) {
         let allowed = self.allowed(inputs);
         let events_max = match allowed {
             _ if self.mode != Mode::Active => 0,
-            Allowed::Everything => abilities.batch_events_max.max(1),
+            Allowed::Everything => capabilities.batch_events_max.max(1),
             Allowed::OneProbe => 1,
             Allowed::Nothing { .. } => 0,
         };
         if allowed == Allowed::OneProbe {
             self.choose_probe(inputs);
         }
-        let items = self.choose(events_max.min(self.sendable()), abilities);
+        let items = self.choose(events_max.min(self.sendable()), capabilities);
         settle_sent_if_planted(self, &items, inputs.now_ms);
         if !items.is_empty() {
             let probe = inputs.breaker.start_attempt();
@@ -89,26 +89,26 @@ impl SubscriptionState {
     }
 
     /// Selects the events for one attempt, in order, and marks them as in flight.
-    fn choose(&mut self, events_max: usize, abilities: Abilities) -> Vec<AttemptItem> {
+    fn choose(&mut self, events_max: usize, capabilities: Capabilities) -> Vec<AttemptItem> {
         let mut items: Vec<AttemptItem> = Vec::new();
-        let mut room = BatchRoom { events: events_max, bytes: abilities.batch_bytes_max };
-        while room.events > 0
+        let mut capacity = BatchCapacity { events: events_max, bytes: capabilities.batch_bytes_max };
+        while capacity.events > 0
             && let Some(&candidate) = self.ready.front()
         {
             let Some(event) = self.candidate_event(candidate) else {
                 self.ready.pop_front();
                 continue;
             };
-            if let Some(GivenUp { reason, detail }) = refusal(event, abilities) {
+            if let Some(DeadLetterCause { reason, detail }) = unsendable_cause(event, capabilities) {
                 self.ready.pop_front();
                 if let Some(item) = self.begin(candidate) {
-                    self.refuse(item, reason, detail);
+                    self.dead_letter_without_attempt(item, reason, detail);
                 }
                 continue;
             }
             let (key, size_bytes) = (event.key, event.bytes.len());
-            let alone = self.goes_alone(candidate, abilities);
-            if !items.is_empty() && (alone || size_bytes > room.bytes) {
+            let alone = self.must_send_alone(candidate, capabilities);
+            if !items.is_empty() && (alone || size_bytes > capacity.bytes) {
                 break;
             }
             self.ready.pop_front();
@@ -116,15 +116,17 @@ impl SubscriptionState {
             if alone {
                 break;
             }
-            room.events -= 1;
-            room.bytes = room.bytes.saturating_sub(size_bytes);
+            capacity.events -= 1;
+            capacity.bytes = capacity.bytes.saturating_sub(size_bytes);
             match candidate {
-                Candidate::Window(_) if abilities.keeps_key_order_in_batch => {
-                    self.add_followers(key, abilities, &mut room, &mut items);
+                Candidate::Window(_) if capabilities.keeps_key_order_in_batch => {
+                    self.add_followers(key, capabilities, &mut capacity, &mut items);
                 }
                 // With per-event outcomes, a later event could be delivered without being settled.
-                Candidate::Parked(key) if abilities.keeps_key_order_in_batch && abilities.atomic_batch => {
-                    self.add_parked_followers(key, abilities, &mut room, &mut items);
+                Candidate::Parked(key)
+                    if capabilities.keeps_key_order_in_batch && capabilities.atomic_batch =>
+                {
+                    self.add_parked_followers(key, capabilities, &mut capacity, &mut items);
                 }
                 Candidate::Window(_) | Candidate::Parked(_) => {}
             }
@@ -136,27 +138,27 @@ impl SubscriptionState {
     fn add_followers(
         &mut self,
         key: KeyHash,
-        abilities: Abilities,
-        room: &mut BatchRoom,
+        capabilities: Capabilities,
+        capacity: &mut BatchCapacity,
         items: &mut Vec<AttemptItem>,
     ) {
-        while room.events > 0
+        while capacity.events > 0
             && let Some(offset) = self.key_queues.follow(key)
         {
             let joins = self.window.get(offset).is_some_and(|event| {
-                event.bytes.len() <= room.bytes
+                event.bytes.len() <= capacity.bytes
                     && !self.window.is_sent_alone(offset)
                     && !matches!(event.schema, SchemaCheck::Unchecked(_))
                     // An unsendable event is dead-lettered when it reaches the head of its queue.
-                    && refusal(event, abilities).is_none()
+                    && unsendable_cause(event, capabilities).is_none()
             });
             if !joins {
-                self.key_queues.step_back(key, offset);
+                self.key_queues.requeue(key, offset);
                 return;
             }
             let Some(item) = self.begin(Candidate::Window(offset)) else { return };
-            room.events -= 1;
-            room.bytes -= item.event.bytes.len();
+            capacity.events -= 1;
+            capacity.bytes -= item.event.bytes.len();
             items.push(item);
         }
     }
@@ -165,32 +167,34 @@ impl SubscriptionState {
     fn add_parked_followers(
         &mut self,
         key: KeyHash,
-        abilities: Abilities,
-        room: &mut BatchRoom,
+        capabilities: Capabilities,
+        capacity: &mut BatchCapacity,
         items: &mut Vec<AttemptItem>,
     ) {
         let Some(parked) = self.parked_keys.get(key) else { return };
         let before = items.len();
         for event in parked.buffer.iter().skip(1) {
             let is_checked = !matches!(event.schema, SchemaCheck::Unchecked(_));
-            let joins = is_checked && event.bytes.len() <= room.bytes && refusal(event, abilities).is_none();
-            if room.events == 0 || !joins {
+            let joins = is_checked
+                && event.bytes.len() <= capacity.bytes
+                && unsendable_cause(event, capabilities).is_none();
+            if capacity.events == 0 || !joins {
                 break;
             }
-            room.events -= 1;
-            room.bytes -= event.bytes.len();
+            capacity.events -= 1;
+            capacity.bytes -= event.bytes.len();
             items.push(AttemptItem { event: event.clone(), parked: true });
         }
         self.parked_keys.update(key, |parked| parked.followers = items.len() - before);
     }
 
     /// Returns true if the event must be sent alone, so that the outcome can be attributed to it.
-    fn goes_alone(&self, candidate: Candidate, abilities: Abilities) -> bool {
+    fn must_send_alone(&self, candidate: Candidate, capabilities: Capabilities) -> bool {
         match candidate {
             Candidate::Window(offset) => self.window.is_sent_alone(offset),
             Candidate::Parked(key) => {
                 let failures = self.parked_keys.get(key).map(|parked| &parked.failures);
-                abilities.atomic_batch
+                capabilities.atomic_batch
                     && failures.is_none_or(|failures| failures.attempts > 0 || failures.send_alone)
             }
         }
@@ -229,17 +233,17 @@ fn settle_sent_if_planted(state: &mut SubscriptionState, items: &[AttemptItem], 
     }
 }
 
-/// Returns the reason the event must not be sent to a sink with these abilities, if any.
-fn refusal(event: &BufferedEvent, abilities: Abilities) -> Option<GivenUp> {
+/// Returns the reason the event must not be sent to a sink with these capabilities, if any.
+fn unsendable_cause(event: &BufferedEvent, capabilities: Capabilities) -> Option<DeadLetterCause> {
     if let SchemaCheck::DeadLettered(reason) = event.schema {
-        return Some(GivenUp { reason, detail: "the event was already dead-lettered".to_owned() });
+        return Some(DeadLetterCause { reason, detail: "the event was already dead-lettered".to_owned() });
     }
-    if let Some(detail) = size_violation(&event.bytes, abilities) {
-        return Some(GivenUp { reason: Reason::TooLarge, detail });
+    if let Some(detail) = size_violation(&event.bytes, capabilities) {
+        return Some(DeadLetterCause { reason: Reason::TooLarge, detail });
     }
     match &event.schema {
         SchemaCheck::Failed(detail) => {
-            Some(GivenUp { reason: Reason::SchemaVersion, detail: detail.to_string() })
+            Some(DeadLetterCause { reason: Reason::SchemaVersion, detail: detail.to_string() })
         }
         SchemaCheck::Passed(_) | SchemaCheck::Unchecked(_) | SchemaCheck::DeadLettered(_) => None,
     }

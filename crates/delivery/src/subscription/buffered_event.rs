@@ -127,6 +127,6 @@ pub(crate) mod tests {
             assert_eq!((buffered.len(), shares(&buffered)), (length, shared));
             assert_eq!(buffered, event);
         }
-        assert!(!shares(&detached(&chunk.slice(..10), 10)), "a chunk may be a part of something larger");
+        assert!(!shares(&detached(&chunk.slice(..10), 10)), "a chunk may be a slice of a larger buffer");
     }
 }

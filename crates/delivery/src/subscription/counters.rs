@@ -100,7 +100,7 @@ impl ProgressCounters {
         let applied = self.proposed.take().expect("only a proposed advance is applied");
         assert!(
             applied.counters.matched >= self.replicated.matched,
-            "invariant violation: an advance takes back matched events"
+            "invariant violation: an advance reverts matched events"
         );
         self.replicated = applied.counters;
         applied.settled

@@ -2,7 +2,7 @@
 
 use fanfare_model::{KeyHash, Offset, Timestamp};
 use fanfare_partition::Reason;
-use fanfare_sinks::{Abilities, Outcome};
+use fanfare_sinks::{Capabilities, Outcome};
 
 use super::buffered_event::{AttemptItem, BufferedEvent, DeadLetterRequest, EventSummary, SchemaCheck};
 use crate::{RetryPolicy, judgement::CircuitBreaker};
@@ -20,7 +20,7 @@ pub(crate) enum SubscriptionEvent {
     /// The fan-out matched an event that the lagging subscription reads from the log itself.
     MatchedBehind(Offset),
     /// The sink has capacity for one attempt.
-    PermitGranted(Abilities),
+    PermitGranted(Capabilities),
     /// An attempt ended, with one outcome for each event, in order.
     AttemptFinished {
         results: Vec<AttemptResult>,
@@ -40,7 +40,7 @@ pub(crate) enum SubscriptionEvent {
     /// A read failed, and its result is discarded.
     ReadFailed(ReadAction),
     /// A read stopped early because it ran out of memory.
-    MemoryRefused,
+    MemoryDenied,
     /// Memory is available for the next read.
     MemoryFreed,
     /// The dead letter is committed.
@@ -88,7 +88,7 @@ impl SubscriptionEvent {
             | Self::DeadLetterFailed { .. } => true,
             Self::PermitGranted(_)
             | Self::SchemasChecked(_)
-            | Self::MemoryRefused
+            | Self::MemoryDenied
             | Self::MemoryFreed
             | Self::PauseChanged { .. }
             | Self::SinkChanged

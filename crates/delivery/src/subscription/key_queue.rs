@@ -43,9 +43,9 @@ impl KeyQueues {
     ///
     /// # Panics
     /// Panics if the event did not follow another one.
-    pub(crate) fn step_back(&mut self, key: KeyHash, offset: Offset) {
-        let queue = self.queues.get_mut(&key).expect("an event that was let through has a queue");
-        assert!(queue.released > 1, "invariant violation: the head of a key queue steps back");
+    pub(crate) fn requeue(&mut self, key: KeyHash, offset: Offset) {
+        let queue = self.queues.get_mut(&key).expect("a released event has a key queue");
+        assert!(queue.released > 1, "invariant violation: the head of a key queue is requeued");
         queue.released -= 1;
         queue.waiting.push_front(offset);
     }
@@ -53,7 +53,10 @@ impl KeyQueues {
     /// Records that the first released event is settled. If it was the only one, releases and returns the next.
     pub(crate) fn leave(&mut self, key: KeyHash) -> Option<Offset> {
         let queue = self.queues.get_mut(&key)?;
-        assert!(queue.released > 0, "invariant violation: an event leaves a key queue that let none through");
+        assert!(
+            queue.released > 0,
+            "invariant violation: an event leaves a key queue that has released none"
+        );
         queue.released -= 1;
         if queue.released > 0 {
             return None;
@@ -115,8 +118,8 @@ mod tests {
         }
         assert_eq!(queues.follow(K), Some(Offset(2)));
         assert_eq!(queues.follow(K), Some(Offset(3)));
-        queues.step_back(K, Offset(3));
-        queues.step_back(K, Offset(2));
+        queues.requeue(K, Offset(3));
+        queues.requeue(K, Offset(2));
         let order: Vec<_> = std::iter::from_fn(|| queues.leave(K)).collect();
         assert_eq!(order, [Offset(2), Offset(3), Offset(4)]);
     }

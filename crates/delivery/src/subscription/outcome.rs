@@ -21,7 +21,7 @@ use crate::{
 /// What happened to an earlier event with the same key in the batch, which affects how later events are handled.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Earlier {
-    GivenUp,
+    DeadLettered,
     Failed,
 }
 
@@ -53,7 +53,7 @@ impl SubscriptionState {
             }
             if keys.insert(item.event.key) { first.push(item) } else { later.push(item) }
         }
-        self.step_back(later);
+        self.requeue(later);
         for item in first.iter().rev() {
             if item.parked {
                 self.put_back(item, inputs.now_ms);
@@ -67,7 +67,7 @@ impl SubscriptionState {
     /// Classifies and applies an attempt's outcomes in order.
     pub(super) fn finish(&mut self, results: Vec<AttemptResult>, inputs: &mut Inputs<'_>) {
         let mut earlier: Vec<(KeyHash, Earlier)> = Vec::new();
-        let mut stepping_back = Vec::new();
+        let mut requeued = Vec::new();
         let mut throttled = None;
         let random = inputs.random;
         for (index, AttemptResult { item, outcome }) in results.into_iter().enumerate() {
@@ -77,13 +77,13 @@ impl SubscriptionState {
             if before == Some(Earlier::Failed)
                 || before.is_some() && !matches!(outcome, Outcome::Delivered { .. })
             {
-                stepping_back.push(item);
+                requeued.push(item);
                 continue;
             }
             inputs.random = random.rotate_left(u32::try_from(index % 64).unwrap_or(0));
             match self.judge(item, &outcome, inputs) {
                 Verdict::Deliver => {}
-                Verdict::Reject => earlier.push((key, Earlier::GivenUp)),
+                Verdict::Reject => earlier.push((key, Earlier::DeadLettered)),
                 Verdict::Throttle { after } => {
                     throttled = throttled.max(Some(after));
                     earlier.push((key, Earlier::Failed));
@@ -101,7 +101,7 @@ impl SubscriptionState {
         if let Some(after) = throttled {
             pause(after, inputs).throttle(inputs.breaker);
         }
-        self.step_back(stepping_back);
+        self.requeue(requeued);
     }
 
     /// Classifies one outcome and acts on the result.
@@ -124,9 +124,9 @@ impl SubscriptionState {
                     self.parked_keys.make_faultless_due(inputs.now_ms);
                 }
             }
-            Verdict::Reject => self.give_up_after_attempt(item, Reason::Rejected),
+            Verdict::Reject => self.dead_letter_after_attempt(item, Reason::Rejected),
             Verdict::HoldRejected { .. } => self.hold_rejected(&item, &history, inputs),
-            Verdict::Retry { after, suspect } => self.park_or_give_up(item, after, suspect, inputs),
+            Verdict::Retry { after, suspect } => self.park_or_dead_letter(item, after, suspect, inputs),
             Verdict::Withhold | Verdict::Throttle { .. } => self.put_back(&item, inputs.now_ms),
             Verdict::SinkDown { .. } => {
                 if matches!(outcome, Outcome::SinkDown { .. }) && !was_down {
@@ -166,23 +166,23 @@ impl SubscriptionState {
     }
 
     /// Requeues these events, in order, behind the earlier events that they were batched with.
-    fn step_back(&mut self, items: Vec<AttemptItem>) {
+    fn requeue(&mut self, items: Vec<AttemptItem>) {
         for item in items.into_iter().rev() {
             if self.window.get(item.event.offset).is_some() {
                 self.window.set_busy(item.event.offset, false);
-                self.key_queues.step_back(item.event.key, item.event.offset);
+                self.key_queues.requeue(item.event.key, item.event.offset);
             }
         }
     }
 
     /// Dead-letters an in-flight event without attempting it.
-    pub(super) fn refuse(&mut self, item: AttemptItem, reason: Reason, detail: String) {
+    pub(super) fn dead_letter_without_attempt(&mut self, item: AttemptItem, reason: Reason, detail: String) {
         let attempts = self.attempts(&item);
         self.dead_letters.push(DeadLetterRequest { item, reason, detail, attempts });
     }
 
     /// Dead-letters an event whose attempt has just failed.
-    fn give_up_after_attempt(&mut self, item: AttemptItem, reason: Reason) {
+    fn dead_letter_after_attempt(&mut self, item: AttemptItem, reason: Reason) {
         let (attempts, detail) = (self.attempts(&item) + 1, self.failures.last_failure.clone());
         self.dead_letters.push(DeadLetterRequest { item, reason, detail, attempts });
     }
@@ -208,7 +208,7 @@ impl SubscriptionState {
     }
 
     /// Parks the key until its next retry, or dead-letters the event if it has no attempts left.
-    fn park_or_give_up(
+    fn park_or_dead_letter(
         &mut self,
         item: AttemptItem,
         after: Option<Duration>,
@@ -220,7 +220,7 @@ impl SubscriptionState {
             pause(after, inputs).retry_delay_ms(inputs.breaker, attempts, inputs.retry.attempts_max, suspect)
         else {
             if item.parked || self.window.get(item.event.offset).is_some() {
-                self.give_up_after_attempt(item, Reason::AttemptsExhausted);
+                self.dead_letter_after_attempt(item, Reason::AttemptsExhausted);
             }
             return;
         };

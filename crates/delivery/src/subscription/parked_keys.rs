@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use fanfare_model::{KeyHash, Offset, Timestamp};
 use fanfare_partition::ParkedKey;
 
-use self::index::{KeyIndex, Standing};
-pub(super) use self::key::{GivenUp, KeyFailures, ParkedKeyState, Phase};
+use self::index::{KeyIndex, KeySummary};
+pub(super) use self::key::{DeadLetterCause, KeyFailures, ParkedKeyState, Phase};
 use super::{
     buffered_event::BufferedEvent,
     event::{KeyScan, ScannedKey},
@@ -102,9 +102,9 @@ impl ParkedKeys {
         change: impl FnOnce(&mut ParkedKeyState) -> R,
     ) -> Option<R> {
         let parked = self.keys.get_mut(&key)?;
-        let before = Standing::of(parked);
+        let before = KeySummary::of(parked);
         let result = change(parked);
-        let after = Standing::of(parked);
+        let after = KeySummary::of(parked);
         if before != after {
             self.index.remove(key, &before);
             self.index.insert(key, &after);
@@ -115,13 +115,13 @@ impl ParkedKeys {
         Some(result)
     }
 
-    pub(super) fn given_up(&self, key: KeyHash) -> Option<GivenUp> {
-        self.keys.get(&key)?.given_up.clone()
+    pub(super) fn dead_letter_cause(&self, key: KeyHash) -> Option<DeadLetterCause> {
+        self.keys.get(&key)?.dead_letter_cause.clone()
     }
 
     pub(super) fn remove(&mut self, key: KeyHash) -> Option<ParkedKeyState> {
         let parked = self.keys.remove(&key)?;
-        self.index.remove(key, &Standing::of(&parked));
+        self.index.remove(key, &KeySummary::of(&parked));
         self.changed.remove(&key);
         if parked.is_proposed {
             self.released.insert(key);
@@ -242,19 +242,20 @@ impl ParkedKeys {
         if self.index.buffered.is_empty() {
             return Vec::new();
         }
-        let is_expired =
-            |parked: &ParkedKeyState| parked.from < permissions.expire_below && parked.given_up.is_none();
+        let is_expired = |parked: &ParkedKeyState| {
+            parked.from < permissions.expire_below && parked.dead_letter_cause.is_none()
+        };
         let expired =
             self.index.buffered.iter().map(|(_, key)| *key).filter(|key| is_expired(&self.keys[key]));
         let expires = self.low_water().is_some_and(|oldest| oldest < permissions.expire_below);
         let mut keys: Vec<KeyHash> = if expires { expired.collect() } else { Vec::new() };
-        if permissions.attempts == 0 && self.index.totals.given_up == 0 {
+        if permissions.attempts == 0 && self.index.totals.to_dead_letter == 0 {
             return keys;
         }
         let mut attempts = permissions.attempts;
         for (_, key) in self.index.buffered.range(..=(permissions.now_ms, KeyHash(u64::MAX))) {
             let parked = &self.keys[key];
-            if parked.given_up.is_some() {
+            if parked.dead_letter_cause.is_some() {
                 keys.push(*key);
             } else if attempts > 0 && !is_expired(parked) {
                 attempts -= 1;
@@ -320,13 +321,13 @@ impl ParkedKeys {
     /// Drops the buffers of waiting keys.
     pub(super) fn drop_buffers(&mut self) {
         let waiting = self.index.buffered.iter().map(|(_, key)| *key);
-        for key in waiting.filter(|key| self.keys[key].given_up.is_none()).collect::<Vec<_>>() {
+        for key in waiting.filter(|key| self.keys[key].dead_letter_cause.is_none()).collect::<Vec<_>>() {
             self.update(key, ParkedKeyState::drop_buffer);
         }
     }
 
     fn put(&mut self, key: KeyHash, parked: ParkedKeyState) {
-        self.index.insert(key, &Standing::of(&parked));
+        self.index.insert(key, &KeySummary::of(&parked));
         self.changed.insert(key);
         let before = self.keys.insert(key, parked);
         assert!(before.is_none(), "invariant violation: a key is parked twice");

@@ -159,7 +159,9 @@ impl SubscriptionState {
             SubscriptionEvent::MatchedBehind(offset) => {
                 self.counters.add_matched(u64::from(self.position.is_counted_by_fan_out(offset)));
             }
-            SubscriptionEvent::PermitGranted(abilities) => self.start_attempt(abilities, inputs, actions),
+            SubscriptionEvent::PermitGranted(capabilities) => {
+                self.start_attempt(capabilities, inputs, actions)
+            }
             SubscriptionEvent::AttemptFinished { results, atomic: true } => {
                 self.finish_atomic(results, inputs)
             }
@@ -172,7 +174,7 @@ impl SubscriptionState {
             SubscriptionEvent::KeysScanned(keys) => self.on_keys_scanned(keys, inputs),
             SubscriptionEvent::SchemasChecked(events) => self.on_checked(events),
             SubscriptionEvent::ReadFailed(read) => self.on_read_failed(&read, inputs.now_ms),
-            SubscriptionEvent::MemoryRefused => self.position.lacks_memory = true,
+            SubscriptionEvent::MemoryDenied => self.position.lacks_memory = true,
             SubscriptionEvent::MemoryFreed => self.position.lacks_memory = false,
             SubscriptionEvent::DeadLetterWritten(request) => {
                 self.settle(&request.item, Outcome::DeadLettered(request.reason), inputs.now_ms);
@@ -284,7 +286,7 @@ impl SubscriptionState {
     fn on_matched(&mut self, event: BufferedEvent, inputs: &Inputs<'_>, actions: &mut Actions) {
         assert!(
             self.position.takes(event.offset) && event.offset < inputs.fan_out_offset,
-            "invariant violation: the fan-out at {} hands over event {}, which the subscription does not take",
+            "invariant violation: the fan-out at {} hands over event {}, which the subscription does not accept",
             inputs.fan_out_offset,
             event.offset
         );
@@ -315,8 +317,8 @@ impl SubscriptionState {
         if self.parked_keys.update(event.key, |parked| parked.pending += 1).is_some() {
             return Ok(());
         }
-        let has_room = self.window.has_room(event.bytes.len(), self.parked_keys.queued_or_busy());
-        if !has_room || !self.window.unloaded().is_empty() || self.is_held(inputs) {
+        let has_capacity = self.window.has_capacity(event.bytes.len(), self.parked_keys.queued_or_busy());
+        if !has_capacity || !self.window.unloaded().is_empty() || self.is_held(inputs) {
             return Err(event);
         }
         self.admit(event);

@@ -74,14 +74,14 @@ impl Window {
     }
 
     /// Returns true if an event of this size fits while `outside` events are in flight outside the window.
-    pub(crate) fn has_room(&self, size_bytes: usize, outside: usize) -> bool {
+    pub(crate) fn has_capacity(&self, size_bytes: usize, outside: usize) -> bool {
         self.unsettled + self.settled_unreplicated + outside < self.limits.events
             && (self.unsettled == 0 || self.bytes + size_bytes <= self.limits.bytes)
     }
 
     /// Returns the free capacity while `outside` events are in flight outside the window.
-    pub(super) fn room(&self, outside: usize) -> usize {
-        if !self.has_room(0, outside) {
+    pub(super) fn free_capacity(&self, outside: usize) -> usize {
+        if !self.has_capacity(0, outside) {
             return 0;
         }
         self.limits.events - (self.unsettled + self.settled_unreplicated + outside)
@@ -344,9 +344,10 @@ impl Window {
 
     fn position(&self, offset: Offset) -> Option<usize> {
         // If the subscription matches every event, the index follows directly from the offset.
-        let place = usize::try_from(offset.0.checked_sub(self.entries.front()?.event.offset.0)?).ok()?;
-        if self.entries.get(place).is_some_and(|entry| entry.event.offset == offset) {
-            return Some(place);
+        let index_guess =
+            usize::try_from(offset.0.checked_sub(self.entries.front()?.event.offset.0)?).ok()?;
+        if self.entries.get(index_guess).is_some_and(|entry| entry.event.offset == offset) {
+            return Some(index_guess);
         }
         self.entries.binary_search_by_key(&offset, |entry| entry.event.offset).ok()
     }

@@ -26,8 +26,8 @@ pub(super) fn duration_ms(
     duration: Option<prost_types::Duration>,
 ) -> Result<Option<u64>, Problem> {
     let Some(duration) = duration else { return Ok(None) };
-    let is_nothing = (duration.seconds, duration.nanos) == (0, 0);
-    duration_from_api(field, duration).map(|milliseconds| (!is_nothing).then_some(milliseconds))
+    let is_zero = (duration.seconds, duration.nanos) == (0, 0);
+    duration_from_api(field, duration).map(|milliseconds| (!is_zero).then_some(milliseconds))
 }
 
 /// Rounds down to milliseconds. Fails if the duration is negative or its nanoseconds are out of range.

@@ -42,7 +42,7 @@ impl Generator {
             "operationId": self.unique_operation_id(method.name()),
             "tags": [method.parent_service().name().trim_end_matches("Service")],
             "summary": description.split(". ").next().unwrap_or_default().trim_end_matches('.'),
-            "description": format!("{description}\n\nRequires the role {roles}."),
+            "description": format!("{description}\n\nRequires the {roles} role."),
             "parameters": self.parameters(route),
             "responses": { "default": { "$ref": "#/components/responses/Problem" } },
         });

@@ -20,7 +20,7 @@ const CONNECTION_BYTES_MAX: usize = 5 << 20;
 /// The minimum buffer memory of a connection.
 pub const CONNECTION_BYTES_MIN: usize = WINDOW_MIN + FRAME_MIN;
 /// A new connection gets the free memory divided by this number, so that enough remains for later ones.
-const PART_OF_FREE: usize = 32;
+const FREE_MEMORY_DIVISOR: usize = 32;
 
 /// How long to wait for an evicted connection to release its slot.
 const EVICTION_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -84,7 +84,7 @@ impl ConnectionLimiter {
         };
         let extra = {
             let mut extra_free = extra_free.lock();
-            let extra = (*extra_free / PART_OF_FREE).min(CONNECTION_BYTES_MAX - CONNECTION_BYTES_MIN);
+            let extra = (*extra_free / FREE_MEMORY_DIVISOR).min(CONNECTION_BYTES_MAX - CONNECTION_BYTES_MIN);
             *extra_free -= extra;
             extra
         };

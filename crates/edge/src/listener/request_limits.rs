@@ -56,7 +56,7 @@ impl CallLimits {
     }
 
     /// Creates limits for unauthenticated requests, which all count as one caller.
-    fn of_one(calls_max: usize, receiving_bytes_max: usize) -> Self {
+    fn unshared(calls_max: usize, receiving_bytes_max: usize) -> Self {
         // A single owner gets half of a fair limit.
         let receiving = ReceiveBudget::new(receiving_bytes_max * 2, receiving_bytes_max);
         Self { permits: FairLimiter::new(calls_max * 2, calls_max), receiving }
@@ -86,7 +86,7 @@ impl SharedRoutes {
             // Otherwise axum converts each handler into a service again for every request.
             served: Served { router: served.router.with_state(()), ..served },
             tenants: CallLimits::new(limits.requests_max, limits.arriving_bytes_max),
-            open: CallLimits::of_one(OPEN_REQUESTS_MAX, OPEN_BYTES_MAX),
+            open: CallLimits::unshared(OPEN_REQUESTS_MAX, OPEN_BYTES_MAX),
         }
     }
 }
@@ -129,7 +129,7 @@ impl LimitedRoutes {
         activity: Arc<ConnectionActivity>,
         connection: Arc<ConnectionPermit>,
     ) -> Self {
-        let checks = CallLimits::of_one(CHECKS_MAX, CHECK_BYTES_MAX);
+        let checks = CallLimits::unshared(CHECKS_MAX, CHECK_BYTES_MAX);
         Self { shared, checks, activity, connection }
     }
 

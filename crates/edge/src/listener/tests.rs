@@ -71,11 +71,11 @@ impl Service<Request<TonicBody>> for Reading {
         let Self { turns, begun, received } = self.clone();
         begun.fetch_add(1, Ordering::SeqCst);
         Box::pin(async move {
-            let in_turns = request.uri().path() == STREAMING_CALL;
+            let is_streaming = request.uri().path() == STREAMING_CALL;
             let mut body = request.into_body();
             let mut size = 0;
             loop {
-                if in_turns {
+                if is_streaming {
                     turns.acquire().await.unwrap().forget();
                 }
                 match body.frame().await {
@@ -195,7 +195,7 @@ fn whole(bytes: Vec<u8>) -> TestBody {
 }
 
 /// Returns a body whose frames the test sends.
-fn by_hand() -> (mpsc::Sender<Result<Frame<Bytes>, Infallible>>, TestBody) {
+fn channel_body() -> (mpsc::Sender<Result<Frame<Bytes>, Infallible>>, TestBody) {
     let (sender, parts) = mpsc::channel(8);
     (sender, BodyExt::boxed(StreamBody::new(ReceiverStream::new(parts))))
 }
@@ -210,7 +210,7 @@ async fn is_closed(stream: &mut TcpStream) {
     drop(timeout(DEADLINE, stream.read_to_end(&mut read)).await.expect("the connection closes in time"));
 }
 
-fn refused(status: &Status) -> (Code, bool) {
+fn code_and_retry(status: &Status) -> (Code, bool) {
     (status.code(), status.get_details_retry_info().is_some())
 }
 
@@ -250,19 +250,19 @@ async fn excess_calls_are_rejected_except_health_checks() {
     let mut client = listener.connect().await;
     let mut open = Vec::new();
     for account in [1, 1, 2] {
-        let (sender, body) = by_hand();
+        let (sender, body) = channel_body();
         let mut client = client.clone().of(account);
         open.push((sender, listener.tasks.spawn(async move { client.call(CALL, body).await })));
     }
     until("all calls have started", || listener.service.begun.load(Ordering::SeqCst) == LIMITS.requests_max)
         .await;
-    let refusal = client.call(CALL, whole(message(1))).await.unwrap_err();
-    assert_eq!(refused(&refusal), (Code::ResourceExhausted, true));
+    let rejection = client.call(CALL, whole(message(1))).await.unwrap_err();
+    assert_eq!(code_and_retry(&rejection), (Code::ResourceExhausted, true));
     client.call(CHECK_CALL, whole(message(0))).await.unwrap();
-    for (sender, answer) in open {
+    for (sender, response) in open {
         sender.send(part(&message(2))).await.unwrap();
         drop(sender);
-        assert_eq!(timeout(DEADLINE, answer).await.unwrap().unwrap().unwrap(), "7");
+        assert_eq!(timeout(DEADLINE, response).await.unwrap().unwrap().unwrap(), "7");
     }
     assert_eq!(client.call(CALL, whole(message(1))).await.unwrap(), "6");
 }
@@ -286,13 +286,13 @@ async fn one_account_cannot_use_all_call_permits() {
     let mut client = listener.connect().await.of(1);
     let mut open = Vec::new();
     for _ in 0..4 {
-        let (sender, body) = by_hand();
+        let (sender, body) = channel_body();
         let mut client = client.clone();
         open.push((sender, listener.tasks.spawn(async move { client.call(STREAMING_CALL, body).await })));
     }
     until("all calls have started", || listener.service.begun.load(Ordering::SeqCst) == 4).await;
-    let refusal = client.call(CALL, whole(message(1))).await.unwrap_err();
-    assert_eq!(refused(&refusal), (Code::ResourceExhausted, true));
+    let rejection = client.call(CALL, whole(message(1))).await.unwrap_err();
+    assert_eq!(code_and_retry(&rejection), (Code::ResourceExhausted, true));
     let mut other = listener.connect().await.of(2);
     assert_eq!(other.call(CALL, whole(message(1))).await.unwrap(), "6");
 }
@@ -301,34 +301,34 @@ async fn one_account_cannot_use_all_call_permits() {
 async fn unauthenticated_calls_cannot_starve_health_checks_or_accounts() {
     let listener = Listener::start(ListenerLimits { arriving_bytes_max: 64 << 20, ..LIMITS }).await;
     let (mut client, mut other) = (listener.connect().await, listener.connect().await);
-    let refusal = client.call(WATCH_CALL, whole(message(2 << 20))).await.unwrap_err();
+    let rejection = client.call(WATCH_CALL, whole(message(2 << 20))).await.unwrap_err();
     assert_eq!(
-        refused(&refusal),
+        code_and_retry(&rejection),
         (Code::ResourceExhausted, true),
         "exceeds the budget for unauthenticated calls"
     );
 
     let mut watches = Vec::new();
-    let refusal = loop {
+    let rejection = loop {
         let watch = timeout(DEADLINE, client.send(WATCH_CALL, whole(message(0)))).await.unwrap();
         match Status::from_header_map(watch.headers()) {
             None => watches.push(watch),
-            Some(refusal) => break refusal,
+            Some(rejection) => break rejection,
         }
     };
-    assert_eq!((refused(&refusal), watches.len()), ((Code::ResourceExhausted, true), 64));
+    assert_eq!((code_and_retry(&rejection), watches.len()), ((Code::ResourceExhausted, true), 64));
     client.call(CHECK_CALL, whole(message(0))).await.expect("health checks have separate permits");
 
     let (senders, mut checks): (Vec<_>, FuturesUnordered<_>) = (0..5)
         .map(|_| {
-            let (sender, body) = by_hand();
+            let (sender, body) = channel_body();
             let mut caller = client.clone();
             (sender, async move { caller.call(CHECK_CALL, body).await })
         })
         .unzip();
-    let refusal = checks.next().await.unwrap().unwrap_err();
+    let rejection = checks.next().await.unwrap().unwrap_err();
     assert_eq!(
-        refused(&refusal),
+        code_and_retry(&rejection),
         (Code::ResourceExhausted, true),
         "a connection has four health check permits"
     );
@@ -340,14 +340,14 @@ async fn unauthenticated_calls_cannot_starve_health_checks_or_accounts() {
 async fn incoming_bytes_are_limited_across_connections() {
     let listener = Listener::start(LIMITS).await;
     let (mut first, mut second) = (listener.connect().await, listener.connect().await);
-    let (sender, body) = by_hand();
+    let (sender, body) = channel_body();
     let mut caller = first.clone();
     let slow = listener.tasks.spawn(async move { caller.call(CALL, body).await });
     let begun = message(90_000);
     sender.send(part(&begun[..50_000])).await.unwrap();
     until("they arrive", || listener.service.received.load(Ordering::SeqCst) == 50_000).await;
-    let refusal = second.call(CALL, whole(message(60_000))).await.unwrap_err();
-    assert_eq!(refused(&refusal), (Code::ResourceExhausted, true));
+    let rejection = second.call(CALL, whole(message(60_000))).await.unwrap_err();
+    assert_eq!(code_and_retry(&rejection), (Code::ResourceExhausted, true));
     assert_eq!(
         second.call(CALL, whole(message(5_000))).await.unwrap(),
         "5005",
@@ -374,8 +374,12 @@ async fn a_stream_holds_memory_for_its_unread_message_only() {
     let body = StreamBody::new(futures_util::stream::iter(messages));
     assert_eq!(client.call(STREAMING_CALL, BodyExt::boxed(body)).await.unwrap(), (20 * 40_005).to_string());
     let endless = whole(message(200_000));
-    let refusal = client.call(STREAMING_CALL, endless).await.unwrap_err();
-    assert_eq!(refused(&refusal), (Code::ResourceExhausted, true), "the message exceeds the whole budget");
+    let rejection = client.call(STREAMING_CALL, endless).await.unwrap_err();
+    assert_eq!(
+        code_and_retry(&rejection),
+        (Code::ResourceExhausted, true),
+        "the message exceeds the whole budget"
+    );
 }
 
 /// An endless body that counts the bytes consumed from it.
@@ -418,7 +422,7 @@ async fn idle_connection_is_closed_but_busy_one_is_not() {
     let listener =
         Listener::start(ListenerLimits { idle_timeout: Duration::from_millis(20), ..LIMITS }).await;
     let mut busy = listener.connect().await;
-    let (sender, body) = by_hand();
+    let (sender, body) = channel_body();
     sender.send(part(&message(10))).await.unwrap();
     let open = listener.tasks.spawn(async move { busy.call(CALL, body).await });
     until("the call has started", || listener.service.begun.load(Ordering::SeqCst) == 1).await;
@@ -492,7 +496,7 @@ fn only_listening_socket_errors_are_fatal() {
 async fn shutdown_lets_in_flight_calls_finish() {
     let listener = Listener::start(LIMITS).await;
     let mut client = listener.connect().await;
-    let (sender, body) = by_hand();
+    let (sender, body) = channel_body();
     sender.send(part(&message(10))).await.unwrap();
     let mut caller = client.clone();
     let running = listener.tasks.spawn(async move { caller.call(CALL, body).await });

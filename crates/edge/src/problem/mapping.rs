@@ -3,9 +3,9 @@
 use std::{ops::Range, time::Duration};
 
 use fanfare_control::{
-    ChangeError, ConfigError, ControlError, FieldViolation, ObjectKind, SchemaProblem, Unreadable,
+    ChangeError, ConfigError, ControlError, FieldViolation, ObjectKind, SchemaError, Unreadable,
 };
-use fanfare_ingest::{AppendError, DataProblem, ReadError, ReadRejection, Rejection, Violation};
+use fanfare_ingest::{AppendError, DataError, ReadError, ReadRejection, Rejection, Violation};
 use fanfare_model::{Offset, PartitionId};
 
 use super::{Condition, Detail, FieldProblem, Problem};
@@ -25,7 +25,7 @@ impl From<&Rejection> for Problem {
             }
             Rejection::TypeDiscontinued { .. } => at(Condition::EventTypeDiscontinued, "type"),
             Rejection::Dataschema { .. } => at(Condition::DataschemaUnknown, "dataschema"),
-            Rejection::Data { problem: DataProblem::Violations(violations), .. } => {
+            Rejection::Data { problem: DataError::Violations(violations), .. } => {
                 let field = |violation| FieldProblem::new(data_field(violation), &violation.message);
                 problem(Condition::SchemaViolation).with_fields(violations.iter().map(field).collect())
             }
@@ -69,13 +69,13 @@ impl From<ReadRejection> for Problem {
             }
             ReadRejection::TooManyReads { .. } => Self::overloaded(message, READS_RETRY),
             ReadRejection::Draining => Self::from(&Rejection::Draining),
-            ReadRejection::Read(error) => of_read_error(&error),
+            ReadRejection::Read(error) => from_read_error(&error),
         }
     }
 }
 
 /// Converts a log read error. File details are logged for the operator, and the caller sees only the partition.
-fn of_read_error(error: &ReadError) -> Problem {
+fn from_read_error(error: &ReadError) -> Problem {
     match error {
         ReadError::OutOfRange { offset, log_start } => {
             let message = format!(
@@ -114,7 +114,7 @@ impl From<ControlError> for Problem {
             ControlError::EtagMismatch { ref current, .. } => {
                 Self::new(Condition::EtagMismatch, error.to_string()).with_metadata("current", current)
             }
-            ControlError::Document(problem) => of_document(&problem),
+            ControlError::Document(problem) => from_schema_error(&problem),
             ControlError::Incompatible { .. } => {
                 let message = format!(
                     "{error}: change the document, create a separate schema, or change this schema's \
@@ -149,8 +149,8 @@ impl From<ControlError> for Problem {
                     .with_detail(Detail::Precondition { subject, description: message })
             }
             ControlError::NotHere(error) => Self::new(Condition::NoLeader, format!("{error}: retry")),
-            ControlError::Start(error) => of_read_error(&error),
-            ControlError::Damaged { damage, consequence } => of_damage(&damage, consequence),
+            ControlError::Start(error) => from_read_error(&error),
+            ControlError::Damaged { damage, consequence } => from_damage(&damage, consequence),
         }
     }
 }
@@ -215,24 +215,24 @@ impl From<ChangeError> for Problem {
 }
 
 /// Converts the error for an unusable schema document.
-fn of_document(problem: &SchemaProblem) -> Problem {
+fn from_schema_error(problem: &SchemaError) -> Problem {
     let (condition, field) = match problem {
-        SchemaProblem::TooLarge { .. } => (Condition::SchemaTooLarge, "document".to_owned()),
-        SchemaProblem::TooCostly { .. } => (Condition::SchemaTooCostly, "document".to_owned()),
-        SchemaProblem::RemoteReference { .. } => (Condition::SchemaRemoteReference, "document".to_owned()),
-        SchemaProblem::NotJson { .. } | SchemaProblem::DanglingReference { .. } => {
+        SchemaError::TooLarge { .. } => (Condition::SchemaTooLarge, "document".to_owned()),
+        SchemaError::TooCostly { .. } => (Condition::SchemaTooCostly, "document".to_owned()),
+        SchemaError::RemoteReference { .. } => (Condition::SchemaRemoteReference, "document".to_owned()),
+        SchemaError::NotJson { .. } | SchemaError::DanglingReference { .. } => {
             (Condition::SchemaInvalid, "document".to_owned())
         }
-        SchemaProblem::Invalid { pointer, .. } if pointer.is_empty() => {
+        SchemaError::Invalid { pointer, .. } if pointer.is_empty() => {
             (Condition::SchemaInvalid, "document".to_owned())
         }
-        SchemaProblem::Invalid { pointer, .. } => (Condition::SchemaInvalid, format!("document#{pointer}")),
+        SchemaError::Invalid { pointer, .. } => (Condition::SchemaInvalid, format!("document#{pointer}")),
     };
     Problem::request(condition, &field, problem.to_string())
 }
 
 /// Reports unreadable committed data. File details are logged for the operator, and the caller sees only the partition.
-fn of_damage(damage: &ReadError, consequence: Unreadable) -> Problem {
+fn from_damage(damage: &ReadError, consequence: Unreadable) -> Problem {
     tracing::error!(error = %damage, ?consequence, "failed to read committed data; rejecting the request");
     match damage {
         ReadError::DataLoss { partition, offsets, .. } => {

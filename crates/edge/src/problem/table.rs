@@ -31,7 +31,7 @@ pub enum Condition {
     /// The page token is not valid for this list and filter. Use the previous response's token, or omit it.
     PageTokenInvalid,
     /// The client stopped reading a publish stream. Open a new stream and resend the unacknowledged events.
-    AnswersNotTaken,
+    ResponsesNotRead,
 
     /// The event is not a valid CloudEvent. Correct the attribute that the error names.
     EventInvalid,
@@ -164,7 +164,7 @@ impl Condition {
             Self::RequestMalformed => fixed("REQUEST_MALFORMED", InvalidArgument, 400, NEVER),
             Self::RequestTooLarge => fixed("REQUEST_TOO_LARGE", InvalidArgument, 413, NEVER),
             Self::PageTokenInvalid => fixed("PAGE_TOKEN_INVALID", InvalidArgument, 400, NEVER),
-            Self::AnswersNotTaken => fixed("ANSWERS_NOT_TAKEN", DeadlineExceeded, 504, NEVER),
+            Self::ResponsesNotRead => fixed("RESPONSES_NOT_READ", DeadlineExceeded, 504, NEVER),
 
             Self::EventInvalid => fixed("EVENT_INVALID", InvalidArgument, 400, NEVER),
             Self::EventTooLarge => fixed("EVENT_TOO_LARGE", InvalidArgument, 413, NEVER),
@@ -190,11 +190,11 @@ impl Condition {
             Self::PartitionDamaged => fixed("PARTITION_DAMAGED", DataLoss, 500, NEVER),
             Self::Internal => fixed("INTERNAL", Code::Internal, 500, NEVER),
 
-            Self::Unknown { kind } => of_kind(kind, "UNKNOWN", NotFound, 404),
-            Self::Exists { kind } => of_kind(kind, "EXISTS", AlreadyExists, 409),
-            Self::InUse { kind } => of_kind(kind, "IN_USE", FailedPrecondition, 409),
+            Self::Unknown { kind } => for_kind(kind, "UNKNOWN", NotFound, 404),
+            Self::Exists { kind } => for_kind(kind, "EXISTS", AlreadyExists, 409),
+            Self::InUse { kind } => for_kind(kind, "IN_USE", FailedPrecondition, 409),
             // Unlike a rate limit, this fails until something is deleted, so a retry does not help.
-            Self::Limit { kind } => of_kind(kind, "LIMIT", ResourceExhausted, 409),
+            Self::Limit { kind } => for_kind(kind, "LIMIT", ResourceExhausted, 409),
             Self::LastOperatorKey => fixed("LAST_OPERATOR_KEY", FailedPrecondition, 409, NEVER),
             Self::LastUndrainedNode => fixed("LAST_UNDRAINED_NODE", FailedPrecondition, 409, NEVER),
             Self::NodeNotReady => fixed("NODE_NOT_READY", FailedPrecondition, 409, NEVER),
@@ -249,7 +249,7 @@ fn fixed(reason: &'static str, code: Code, http_status: u16, retry: Retry) -> Ro
 }
 
 /// Returns the row for a condition whose reason includes the resource kind, such as `EVENT_TYPE_UNKNOWN`.
-fn of_kind(kind: &str, suffix: &str, code: Code, http_status: u16) -> Row {
+fn for_kind(kind: &str, suffix: &str, code: Code, http_status: u16) -> Row {
     let reason = format!("{}_{suffix}", kind.to_uppercase().replace(' ', "_"));
     Row { reason: Cow::Owned(reason), code, http_status, twilio_code: None, retry: NEVER }
 }
@@ -271,7 +271,7 @@ mod tests {
         Condition::RequestMalformed,
         Condition::RequestTooLarge,
         Condition::PageTokenInvalid,
-        Condition::AnswersNotTaken,
+        Condition::ResponsesNotRead,
         Condition::EventInvalid,
         Condition::EventTooLarge,
         Condition::EventTypeDiscontinued,
@@ -316,15 +316,15 @@ mod tests {
     fn http_status_and_grpc_code_agree() {
         for condition in ALL {
             let Row { code, http_status, retry, .. } = condition.row();
-            let is_callers_fault = match code {
+            let is_client_error = match code {
                 Code::Unavailable | Code::DataLoss | Code::Internal => false,
                 Code::DeadlineExceeded => *condition == Condition::RequestTimeout,
                 Code::ResourceExhausted => *condition != Condition::DiskFull,
                 _ => true,
             };
-            assert_eq!((400..500).contains(&http_status), is_callers_fault, "{condition:?}");
-            let says_retry = matches!(http_status, 429 | 503);
-            if says_retry {
+            assert_eq!((400..500).contains(&http_status), is_client_error, "{condition:?}");
+            let implies_retry = matches!(http_status, 429 | 503);
+            if implies_retry {
                 let is_stopped = *condition == Condition::PartitionStopped;
                 assert_eq!(retry != Retry::Never, !is_stopped, "{condition:?}");
             }

@@ -55,7 +55,7 @@ async fn events_are_stored_unchanged_in_every_mode() {
     let first = json!({ "partition": caller.partition, "offset": 0, "duplicate": false });
     assert_eq!(post(&node, &caller.key, &[STRUCTURED], structured).await, (StatusCode::OK, first));
     let event = stored(&caller, "s").await;
-    assert_eq!(event.data, Some(Data::TextData(r#"{"total": 1.50}"#.to_owned())), "byte for byte");
+    assert_eq!(event.data, Some(Data::TextData(r#"{"total": 1.50}"#.to_owned())), "the bytes are unchanged");
     assert_eq!(text(&event, "subject"), "o-1");
     assert_eq!(event.attributes["urgent"].attr, Some(Attr::CeBoolean(true)));
     assert_eq!(event.attributes["tries"].attr, Some(Attr::CeInteger(3)));
@@ -70,10 +70,10 @@ async fn events_are_stored_unchanged_in_every_mode() {
         ("ce-source", "/shop"),
         ("ce-type", "paid"),
         ("ce-subject", "caf%C3%A9"),
-        ("x-other", "not of the event"),
+        ("x-other", "not an event attribute"),
     ];
-    let (status, answer) = post(&node, &caller.key, &headers, vec![0xff, 0]).await;
-    assert_eq!((status, &answer["offset"]), (StatusCode::OK, &json!(1)), "{answer}");
+    let (status, response) = post(&node, &caller.key, &headers, vec![0xff, 0]).await;
+    assert_eq!((status, &response["offset"]), (StatusCode::OK, &json!(1)), "{response}");
     let event = stored(&caller, "b").await;
     assert_eq!(event.data, Some(Data::BinaryData(vec![0xff, 0].into())));
     assert_eq!(
@@ -89,16 +89,16 @@ async fn batch_reports_every_outcome_and_can_be_resent() {
     let caller = node.caller("acme").await;
     let event = |id: &str, event_type: &str| json!({ "specversion": "1.0", "id": id, "source": "/shop", "type": event_type, "data_base64": "AAE=" });
     let batch = json!([event("a", "paid"), event("b", "unknown"), event("c", "paid")]).to_string();
-    let (status, answer) = post(&node, &caller.key, &[BATCH], batch).await;
-    assert_eq!((status, &answer["reason"]), (StatusCode::NOT_FOUND, &json!("EVENT_TYPE_UNKNOWN")));
-    let results = answer["results"].as_array().unwrap();
+    let (status, response) = post(&node, &caller.key, &[BATCH], batch).await;
+    assert_eq!((status, &response["reason"]), (StatusCode::NOT_FOUND, &json!("EVENT_TYPE_UNKNOWN")));
+    let results = response["results"].as_array().unwrap();
     assert_eq!((&results[0]["offset"], &results[2]["offset"]), (&json!(0), &json!(1)));
     assert_eq!(results[1]["errors"][0]["field"], "type");
 
     let batch = json!([event("a", "paid"), event("c", "paid"), event("d", "paid")]).to_string();
-    let (status, answer) = post(&node, &caller.key, &[BATCH], batch).await;
+    let (status, response) = post(&node, &caller.key, &[BATCH], batch).await;
     let duplicates: Vec<_> =
-        answer["results"].as_array().unwrap().iter().map(|result| result["duplicate"] == true).collect();
+        response["results"].as_array().unwrap().iter().map(|result| result["duplicate"] == true).collect();
     assert_eq!((status, duplicates), (StatusCode::OK, vec![true, true, false]));
     assert_eq!(post(&node, &caller.key, &[BATCH], "[]").await, (StatusCode::OK, json!({ "results": [] })));
 }
@@ -122,11 +122,11 @@ async fn invalid_request_names_field_and_stores_nothing() {
         (with("Upper", json!("x")), r#"attributes["Upper"]"#),
     ];
     for (body, field) in structured {
-        let (status, answer) = post(&node, &caller.key, &[STRUCTURED], body).await;
+        let (status, response) = post(&node, &caller.key, &[STRUCTURED], body).await;
         assert_eq!(
-            (status, &answer["errors"][0]["field"]),
+            (status, &response["errors"][0]["field"]),
             (StatusCode::BAD_REQUEST, &json!(field)),
-            "{answer}"
+            "{response}"
         );
     }
     let json = ("content-type", "application/json");
@@ -139,12 +139,12 @@ async fn invalid_request_names_field_and_stores_nothing() {
         (vec![STRUCTURED, ("content-encoding", "br")], "{}", 415, "MEDIA_TYPE_UNSUPPORTED"),
     ];
     for (headers, body, status, reason) in others {
-        let answer = post(&node, &caller.key, &headers, body).await;
-        assert_eq!((answer.0.as_u16(), &answer.1["reason"]), (status, &json!(reason)), "{headers:?}");
+        let response = post(&node, &caller.key, &headers, body).await;
+        assert_eq!((response.0.as_u16(), &response.1["reason"]), (status, &json!(reason)), "{headers:?}");
     }
     let large = with("data", json!("x".repeat(LIMITS.request_bytes_max)));
-    let (status, answer) = post(&node, &caller.key, &[STRUCTURED], large).await;
-    assert_eq!((status, &answer["reason"]), (StatusCode::PAYLOAD_TOO_LARGE, &json!("REQUEST_TOO_LARGE")));
+    let (status, response) = post(&node, &caller.key, &[STRUCTURED], large).await;
+    assert_eq!((status, &response["reason"]), (StatusCode::PAYLOAD_TOO_LARGE, &json!("REQUEST_TOO_LARGE")));
     let reader = new_key(&node.catalog, caller.tenant.account(), fanfare_catalog::Role::Reader).await;
     for (key, status) in [("nonsense", StatusCode::UNAUTHORIZED), (&reader, StatusCode::FORBIDDEN)] {
         assert_eq!(post(&node, key, &[STRUCTURED], with("data", json!(1))).await.0, status);

@@ -119,19 +119,19 @@ impl Caller {
     async fn event_type(&self, name: &str) -> v1::EventType {
         let event_type = Some(v1::EventType { name: name.to_owned(), ..v1::EventType::default() });
         let request = v1::CreateEventTypeRequest { event_type, ..Default::default() };
-        let created = answer(self.event_types.clone().create_event_type(request)).await;
+        let created = rpc(self.event_types.clone().create_event_type(request)).await;
         created.unwrap().event_type.unwrap()
     }
 
     async fn subscription(&self, subscription: v1::Subscription) -> Result<v1::Subscription, Status> {
         let request =
             v1::CreateSubscriptionRequest { subscription: Some(subscription), ..Default::default() };
-        Ok(answer(self.subscriptions.clone().create_subscription(request)).await?.subscription.unwrap())
+        Ok(rpc(self.subscriptions.clone().create_subscription(request)).await?.subscription.unwrap())
     }
 
     async fn sink(&self, sink: v1::Sink) -> Result<v1::Sink, Status> {
         let request = v1::CreateSinkRequest { sink: Some(sink), ..Default::default() };
-        answer(self.sinks.clone().create_sink(request)).await.map(|created| created.sink.unwrap())
+        rpc(self.sinks.clone().create_sink(request)).await.map(|created| created.sink.unwrap())
     }
 }
 
@@ -171,7 +171,7 @@ fn choice(sink: &v1::Sink, event_type: &str) -> v1::Subscription {
 }
 
 /// Awaits a call's response, with a deadline.
-async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
+async fn rpc<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
     timeout(DEADLINE, call).await.expect("the response arrives in time").map(Response::into_inner)
 }
 

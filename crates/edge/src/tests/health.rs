@@ -21,18 +21,18 @@ async fn health_checks_cover_node_and_each_service() {
     for (readiness, expected) in table {
         node.readiness.send_if_modified(|now| std::mem::replace(now, readiness) != readiness);
         for (service, expected) in ["", publisher, sinks].into_iter().zip(expected) {
-            let answer = client.check(request(service)).await.unwrap().into_inner();
-            assert_eq!(answer.status(), expected, "{service:?} while {readiness:?}");
+            let response = client.check(request(service)).await.unwrap().into_inner();
+            assert_eq!(response.status(), expected, "{service:?} while {readiness:?}");
         }
-        let told =
+        let update =
             timeout(DEADLINE, watched.message()).await.expect("the change is reported").unwrap().unwrap();
-        assert_eq!(told.status(), expected[0], "watched while {readiness:?}");
+        assert_eq!(update.status(), expected[0], "watched while {readiness:?}");
     }
     for unknown in ["fanfare.v1.NoService", "fanfare.v1", "SinkService"] {
         assert_eq!(client.check(request(unknown)).await.unwrap_err().code(), Code::NotFound, "{unknown}");
     }
     let mut unknown = client.watch(request("nope")).await.unwrap().into_inner();
-    let told =
+    let update =
         timeout(DEADLINE, unknown.message()).await.expect("the response arrives in time").unwrap().unwrap();
-    assert_eq!(told.status(), ServiceUnknown);
+    assert_eq!(update.status(), ServiceUnknown);
 }

@@ -40,8 +40,8 @@ async fn new_event_gets_next_offset_and_duplicate_gets_original() {
     let caller = node.caller("acme").await;
     let at = |offset| Some(Position { partition: caller.partition.into(), offset });
     for offset in 0..3 {
-        let answer = publish(&caller, event(&format!("e{offset}"))).await.unwrap();
-        assert_eq!(answer, PublishResponse { position: at(offset), duplicate: false });
+        let response = publish(&caller, event(&format!("e{offset}"))).await.unwrap();
+        assert_eq!(response, PublishResponse { position: at(offset), duplicate: false });
     }
     let repeat = publish(&caller, event("e1")).await.unwrap();
     assert_eq!(repeat, PublishResponse { position: at(1), duplicate: true });
@@ -255,21 +255,21 @@ async fn calls_without_valid_key_are_unauthenticated() {
 #[tokio::test]
 async fn the_same_id_in_another_account_is_another_event() {
     let node = Node::new().await;
-    let (acme, bell) = (node.caller("acme").await, node.caller("bell").await);
+    let (acme, other) = (node.caller("acme").await, node.caller("bell").await);
     assert!(!publish(&acme, event("e")).await.unwrap().duplicate);
-    assert!(!publish(&bell, json(event("e"), "{}")).await.unwrap().duplicate);
+    assert!(!publish(&other, json(event("e"), "{}")).await.unwrap().duplicate);
     node.event_type(&acme, "own", None, EventTypeStatus::Available).await;
-    let status = publish(&bell, CloudEvent { r#type: "own".to_owned(), ..event("f") }).await.unwrap_err();
+    let status = publish(&other, CloudEvent { r#type: "own".to_owned(), ..event("f") }).await.unwrap_err();
     assert_eq!(summary(&status).1, "EVENT_TYPE_UNKNOWN", "event types are scoped to their account");
 }
 
 #[tokio::test]
 async fn leaderless_partition_returns_retryable_error() {
     let node = Node::new().await;
-    let homeless = homeless(&node).await;
-    let status = publish(&homeless, event("e")).await.unwrap_err();
+    let leaderless_caller = leaderless_caller(&node).await;
+    let status = publish(&leaderless_caller, event("e")).await.unwrap_err();
     assert_eq!(summary(&status), (Code::Unavailable, "NO_LEADER".to_owned(), true));
-    let results = publish_batch(&homeless, vec![event("e"), event("f")]).await.unwrap();
+    let results = publish_batch(&leaderless_caller, vec![event("e"), event("f")]).await.unwrap();
     for result in &results {
         assert_eq!(reason(result), "NO_LEADER");
         let Some(Outcome::Error(error)) = &result.outcome else { panic!("{result:?}") };
@@ -278,7 +278,7 @@ async fn leaderless_partition_returns_retryable_error() {
 }
 
 /// Returns an account whose partition is not on this node.
-pub(super) async fn homeless(node: &Node) -> Caller {
+pub(super) async fn leaderless_caller(node: &Node) -> Caller {
     for name in ["first", "second", "third"] {
         let caller = node.caller(name).await;
         if caller.partition >= PARTITIONS_HERE {

@@ -258,11 +258,11 @@ async fn invalid_positions_are_rejected() {
 #[tokio::test]
 async fn read_of_remote_partition_returns_retryable_error() {
     let node = Node::new().await;
-    let homeless = super::publish::homeless(&node).await;
-    let status = open(&homeless, from(Start::Earliest(()))).await.map(drop).unwrap_err();
+    let leaderless_caller = super::publish::leaderless_caller(&node).await;
+    let status = open(&leaderless_caller, from(Start::Earliest(()))).await.map(drop).unwrap_err();
     assert_eq!(summary(&status), (Code::Unavailable, "NO_LEADER".to_owned(), true));
     let request = GetEventRequest { id: "a".to_owned(), source: "/tests".to_owned() };
-    let status = homeless.reader.clone().get_event(request).await.unwrap_err();
+    let status = leaderless_caller.reader.clone().get_event(request).await.unwrap_err();
     assert_eq!(summary(&status), (Code::Unavailable, "NO_LEADER".to_owned(), true));
 }
 
@@ -275,12 +275,12 @@ async fn open_reads_are_limited_per_account_and_per_node() {
     for _ in 0..READ_LIMITS.account_reads_max {
         own.push(open(&caller, follow.clone()).await.unwrap());
     }
-    let refusal = open(&caller, follow.clone()).await.map(drop).unwrap_err();
-    assert_eq!(summary(&refusal), (Code::ResourceExhausted, "OVERLOADED".to_owned(), true));
-    assert!(refusal.message().contains("the limit is 3 per account"), "{refusal}");
+    let rejection = open(&caller, follow.clone()).await.map(drop).unwrap_err();
+    assert_eq!(summary(&rejection), (Code::ResourceExhausted, "OVERLOADED".to_owned(), true));
+    assert!(rejection.message().contains("the limit is 3 per account"), "{rejection}");
     let _others = open(&other, follow.clone()).await.expect("one account cannot use all read slots");
-    let refusal = open(&other, follow.clone()).await.map(drop).unwrap_err();
-    assert!(refusal.message().contains("its limit of 5"), "{refusal}");
+    let rejection = open(&other, follow.clone()).await.map(drop).unwrap_err();
+    assert!(rejection.message().contains("its limit of 5"), "{rejection}");
     own.pop();
     let waiting = async {
         while open(&other, follow.clone()).await.is_err() {

@@ -1,7 +1,7 @@
 use fanfare_ingest::{AppendError, BatchSize, PublishSession, Rejection};
 use fanfare_proto::v1::{
     Position, PublishStreamClosing, PublishStreamRequest, PublishStreamResponse, PublishStreamResults,
-    PublishWindow, publish_result::Outcome, publish_stream_response::Message as Answer,
+    PublishWindow, publish_result::Outcome, publish_stream_response::Message as ResponseMessage,
 };
 use futures_util::StreamExt;
 use prost::Message;
@@ -29,7 +29,7 @@ impl Stream {
         // The server sends its window before the client sends anything.
         let first =
             timeout(DEADLINE, responses.next()).await.expect("the window arrives in time").unwrap().unwrap();
-        let Some(Answer::Window(window)) = first.message else { panic!("{first:?}") };
+        let Some(ResponseMessage::Window(window)) = first.message else { panic!("{first:?}") };
         Self { requests, responses, window, sequence: 0 }
     }
 
@@ -46,7 +46,7 @@ impl Stream {
     async fn next(&mut self) -> Result<PublishStreamResults, Status> {
         let next = timeout(DEADLINE, self.responses.next()).await.expect("the response arrives in time");
         match next.expect("the stream is still open")?.message {
-            Some(Answer::Results(results)) => Ok(results),
+            Some(ResponseMessage::Results(results)) => Ok(results),
             other => panic!("{other:?}"),
         }
     }
@@ -65,7 +65,7 @@ impl Stream {
     }
 }
 
-fn refused(reason: &str) -> Result<u64, String> {
+fn rejected(reason: &str) -> Result<u64, String> {
     Err(reason.to_owned())
 }
 
@@ -110,7 +110,7 @@ async fn permanent_rejection_skips_only_its_event() {
     let unknown = CloudEvent { r#type: "none".to_owned(), ..event("b") };
     stream.send(vec![event("a"), unknown, event("c"), event("a")]).await;
     stream.send(vec![event("d")]).await;
-    assert_eq!(stream.outcomes().await, [Ok(0), refused("EVENT_TYPE_UNKNOWN"), Ok(1), Ok(0)]);
+    assert_eq!(stream.outcomes().await, [Ok(0), rejected("EVENT_TYPE_UNKNOWN"), Ok(1), Ok(0)]);
     assert_eq!(stream.outcomes().await, [Ok(2)]);
 }
 
@@ -125,10 +125,10 @@ async fn retryable_rejection_blocks_partition_until_resume() {
     let all = usize::try_from(LIMITS.inflight_bytes_max).unwrap();
     let full = node.ingest.admit(all).unwrap();
     stream.send(vec![event("b"), event("c")]).await;
-    assert_eq!(stream.outcomes().await, [refused("OVERLOADED"), refused("ABORTED_BEHIND")]);
+    assert_eq!(stream.outcomes().await, [rejected("OVERLOADED"), rejected("ABORTED_BEHIND")]);
     drop(full);
     stream.send(vec![event("d"), CloudEvent { r#type: "none".to_owned(), ..event("e") }]).await;
-    assert_eq!(stream.outcomes().await, [refused("ABORTED_BEHIND"), refused("EVENT_TYPE_UNKNOWN")]);
+    assert_eq!(stream.outcomes().await, [rejected("ABORTED_BEHIND"), rejected("EVENT_TYPE_UNKNOWN")]);
 
     stream.send_as(true, vec![event("b"), event("c"), event("d")]).await;
     stream.send(vec![event("f")]).await;
@@ -140,14 +140,14 @@ async fn retryable_rejection_blocks_partition_until_resume() {
 async fn leaderless_partition_blocks_only_its_stream() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
-    let homeless = super::publish::homeless(&node).await;
-    let mut held = Stream::open(&homeless).await;
+    let leaderless_caller = super::publish::leaderless_caller(&node).await;
+    let mut held = Stream::open(&leaderless_caller).await;
     held.send(vec![event("a"), event("b")]).await;
-    assert_eq!(held.outcomes().await, [refused("NO_LEADER"), refused("ABORTED_BEHIND")]);
+    assert_eq!(held.outcomes().await, [rejected("NO_LEADER"), rejected("ABORTED_BEHIND")]);
     held.send(vec![event("c")]).await;
-    assert_eq!(held.outcomes().await, [refused("ABORTED_BEHIND")]);
+    assert_eq!(held.outcomes().await, [rejected("ABORTED_BEHIND")]);
     held.send_as(true, vec![event("a")]).await;
-    assert_eq!(held.outcomes().await, [refused("NO_LEADER")], "a resume retries the partition");
+    assert_eq!(held.outcomes().await, [rejected("NO_LEADER")], "a resume retries the partition");
     let mut other = Stream::open(&caller).await;
     other.send(vec![event("a")]).await;
     assert_eq!(other.outcomes().await, [Ok(0)]);
@@ -175,11 +175,11 @@ async fn full_disk_blocks_stream_until_resume_even_after_space_is_freed() {
     node.fs.leave_free(100_000);
     probe(&caller, Err("DISK_FULL")).await;
     stream.send(vec![event("a"), event("b")]).await;
-    assert_eq!(stream.outcomes().await, [refused("DISK_FULL"), refused("ABORTED_BEHIND")]);
+    assert_eq!(stream.outcomes().await, [rejected("DISK_FULL"), rejected("ABORTED_BEHIND")]);
     node.fs.leave_free(100_000_000);
     probe(&caller, Ok(())).await;
     stream.send(vec![event("c")]).await;
-    assert_eq!(stream.outcomes().await, [refused("ABORTED_BEHIND")]);
+    assert_eq!(stream.outcomes().await, [rejected("ABORTED_BEHIND")]);
     stream.send_as(true, vec![event("a"), event("b")]).await;
     stream.send(vec![event("c")]).await;
     assert_eq!(stream.outcomes().await, [Ok(1), Ok(2)]);
@@ -201,7 +201,7 @@ async fn rejection_blocks_later_batches_before_it_is_reported() {
     probe(&caller, Ok(())).await;
     node.fs.leave_free(100_000);
     probe(&caller, Err("DISK_FULL")).await;
-    let refused = append("b").await;
+    let pending = append("b").await;
     // The probe is processed after the preceding event.
     probe(&caller, Err("DISK_FULL")).await;
     node.fs.leave_free(100_000_000);
@@ -209,7 +209,7 @@ async fn rejection_blocks_later_batches_before_it_is_reported() {
     let later = append("c").await;
     let outcomes = [
         node.ingest.outcome(before).await.event(0),
-        node.ingest.outcome(refused).await.event(0),
+        node.ingest.outcome(pending).await.event(0),
         node.ingest.outcome(later).await.event(0),
     ];
     let [Ok(_), Err(Rejection::Append(AppendError::DiskFull { .. })), Err(Rejection::Behind)] = outcomes
@@ -253,8 +253,8 @@ async fn stopping_node_announces_shutdown_and_keeps_responding_briefly() {
     stream.send(vec![event("a")]).await;
     assert_eq!(stream.outcomes().await, [Ok(0)]);
     node.stop.cancel();
-    let told_of = timeout(DEADLINE, stream.responses.next()).await.unwrap().unwrap().unwrap();
-    assert_eq!(told_of.message, Some(Answer::Closing(PublishStreamClosing {})));
+    let notice = timeout(DEADLINE, stream.responses.next()).await.unwrap().unwrap().unwrap();
+    assert_eq!(notice.message, Some(ResponseMessage::Closing(PublishStreamClosing {})));
     stream.send(vec![event("b")]).await;
     assert_eq!(stream.outcomes().await, [Ok(1)], "in-flight requests are accepted");
     let end = stream.next().await.unwrap_err();

@@ -60,8 +60,8 @@ impl<'a> User<'a> {
     }
 }
 
-fn refused(answer: &(StatusCode, Value)) -> (u16, u64) {
-    let (status, error) = answer;
+fn error_codes(response: &(StatusCode, Value)) -> (u16, u64) {
+    let (status, error) = response;
     assert_eq!(error["status"], status.as_u16(), "{error}");
     assert!(error["message"].is_string() && error["more_info"].is_string(), "{error}");
     assert_eq!(error.as_object().unwrap().len(), 4, "{error}");
@@ -97,7 +97,7 @@ async fn sink_is_created_fetched_renamed_listed_and_deleted() {
         assert_eq!(page["meta"]["key"], "sinks");
     }
     assert_eq!(user.send(Method::DELETE, &path, &[]).await, (StatusCode::NO_CONTENT, Value::Null));
-    assert_eq!(refused(&user.get(&path).await), (404, 91001));
+    assert_eq!(error_codes(&user.get(&path).await), (404, 91001));
 }
 
 #[tokio::test]
@@ -112,23 +112,26 @@ async fn subscribed_events_are_separate_resources() {
     assert_eq!((status, &subscription["sink_sid"]), (StatusCode::CREATED, &json!(sink)), "{subscription}");
     let types = subscription["links"]["subscribed_events"].as_str().unwrap();
     assert_eq!(user.post(types, &[("Type", "sent")]).await.0, StatusCode::CREATED);
-    assert_eq!(refused(&user.post(types, &[("Type", "sent")]).await), (400, 91101));
-    assert_eq!(refused(&user.post(types, &[("Type", "never")]).await), (400, 91104));
+    assert_eq!(error_codes(&user.post(types, &[("Type", "sent")]).await), (400, 91101));
+    assert_eq!(error_codes(&user.post(types, &[("Type", "never")]).await), (400, 91104));
     let (_, page) = user.get(types).await;
     let listed: Vec<_> = page["types"].as_array().unwrap().iter().map(|chosen| &chosen["type"]).collect();
     assert_eq!(listed, ["paid", "sent"]);
     let one = format!("{types}/paid");
     assert_eq!(user.get(&one).await.1["subscription_sid"], subscription["sid"]);
     assert_eq!(user.send(Method::DELETE, &one, &[]).await.0, StatusCode::NO_CONTENT);
-    assert_eq!(refused(&user.get(&one).await), (404, 20404));
+    assert_eq!(error_codes(&user.get(&one).await), (404, 20404));
     let last = user.send(Method::DELETE, &format!("{types}/sent"), &[]).await;
-    assert_eq!(refused(&last), (400, 91103));
+    assert_eq!(error_codes(&last), (400, 91103));
 
-    assert_eq!(refused(&user.send(Method::DELETE, &format!("/v1/Sinks/{sink}"), &[]).await), (400, 91007));
+    assert_eq!(
+        error_codes(&user.send(Method::DELETE, &format!("/v1/Sinks/{sink}"), &[]).await),
+        (400, 91007)
+    );
     let path = subscription["url"].as_str().unwrap();
     assert_eq!(user.post(path, &[("Description", "Ours")]).await.1["description"], "Ours");
     assert_eq!(user.send(Method::DELETE, path, &[]).await.0, StatusCode::NO_CONTENT);
-    assert_eq!(refused(&user.get(path).await), (404, 91102));
+    assert_eq!(error_codes(&user.get(path).await), (404, 91102));
 }
 
 #[tokio::test]
@@ -148,10 +151,10 @@ async fn schema_is_linked_from_its_type_and_publicly_readable() {
     assert_eq!(user.get(version["url"].as_str().unwrap()).await.1, *version);
     assert_eq!(user.get("/v1/Schemas/Order.Paid").await.1["latest_version"], 1);
     let raw = version["raw"].as_str().unwrap();
-    let anybody = User::new(&node, "nobody", "");
-    assert_eq!(anybody.get(raw).await, (StatusCode::OK, serde_json::from_str(document).unwrap()));
+    let anonymous = User::new(&node, "nobody", "");
+    assert_eq!(anonymous.get(raw).await, (StatusCode::OK, serde_json::from_str(document).unwrap()));
     for wrong in [raw.replace("/1", "/2"), raw.replace("Paid", "Sent"), "/schemas/x".to_owned()] {
-        assert_eq!(refused(&anybody.get(&wrong).await), (404, 20404), "{wrong}");
+        assert_eq!(error_codes(&anonymous.get(&wrong).await), (404, 20404), "{wrong}");
     }
 }
 
@@ -163,8 +166,8 @@ async fn type_links_are_escaped_and_subscription_can_change_sink() {
     node.event_type(&caller, "p/q:r", None, EventTypeStatus::Available).await;
     let (old, new) = (user.sink().await, user.sink().await);
     let form = [("Description", "x"), ("SinkSid", &old), ("Types", r#"{"type": "p/q:r"}"#)];
-    let made = user.post("/v1/Subscriptions", &form).await.1;
-    let path = made["url"].as_str().unwrap();
+    let created = user.post("/v1/Subscriptions", &form).await.1;
+    let path = created["url"].as_str().unwrap();
     assert_eq!(user.post(path, &[("SinkSid", &new)]).await.1["sink_sid"], new);
     for list in ["/v1/Types".to_owned(), format!("{path}/SubscribedEvents")] {
         let page = user.get(&list).await.1;
@@ -197,7 +200,7 @@ async fn page_links_are_valid_only_for_their_list() {
     for wrong in
         [format!("Types?PageToken={token}"), "Sinks?PageSize=-1".to_owned(), "Sinks?Page=x".to_owned()]
     {
-        assert_eq!(refused(&user.get(&format!("/v1/{wrong}")).await), (400, 91002), "{wrong}");
+        assert_eq!(error_codes(&user.get(&format!("/v1/{wrong}")).await), (400, 91002), "{wrong}");
     }
 }
 
@@ -215,13 +218,20 @@ async fn key_identifies_caller_regardless_of_user_name() {
     for (user, password) in
         [(key.as_str(), other.key.as_str()), (&account, &other.key), (&account, secret), ("", &key)]
     {
-        assert_eq!(refused(&User::new(&node, user, password).get("/v1/Sinks").await), (401, 20003), "{user}");
+        assert_eq!(
+            error_codes(&User::new(&node, user, password).get("/v1/Sinks").await),
+            (401, 20003),
+            "{user}"
+        );
     }
-    assert_eq!(refused(&User::of(&node, &other).get(&format!("/v1/Sinks/{sid}")).await), (404, 91001));
+    assert_eq!(error_codes(&User::of(&node, &other).get(&format!("/v1/Sinks/{sid}")).await), (404, 91001));
     let reader = new_key(&node.catalog, caller.tenant.account(), fanfare_catalog::Role::Reader).await;
     let reader = User::new(&node, &account, &reader);
     assert_eq!(reader.get("/v1/Sinks").await.0, StatusCode::OK);
-    assert_eq!(refused(&reader.send(Method::DELETE, &format!("/v1/Sinks/{sid}"), &[]).await), (403, 20003));
+    assert_eq!(
+        error_codes(&reader.send(Method::DELETE, &format!("/v1/Sinks/{sid}"), &[]).await),
+        (403, 20003)
+    );
 }
 
 #[tokio::test]
@@ -244,7 +254,7 @@ async fn invalid_requests_explain_the_error_and_change_nothing() {
     ];
     for (description, configuration, kind, code) in sinks {
         let form = [("Description", description), ("SinkConfiguration", configuration), ("SinkType", kind)];
-        assert_eq!(refused(&user.post("/v1/Sinks", &form).await), (400, code), "{configuration} {kind}");
+        assert_eq!(error_codes(&user.post("/v1/Sinks", &form).await), (400, code), "{configuration} {kind}");
     }
     let subscriptions = [
         (sink.as_str(), "", 91103),
@@ -255,19 +265,19 @@ async fn invalid_requests_explain_the_error_and_change_nothing() {
     ];
     for (sink, types, code) in subscriptions {
         let form = [("Description", "x"), ("SinkSid", sink), ("Types", types)];
-        assert_eq!(refused(&user.post("/v1/Subscriptions", &form).await), (400, code), "{sink} {types}");
+        assert_eq!(error_codes(&user.post("/v1/Subscriptions", &form).await), (400, code), "{sink} {types}");
     }
-    assert_eq!(refused(&user.post("/v1/Subscriptions", &[("Description", "")]).await), (400, 91101));
-    assert_eq!(refused(&user.get("/v1/Sinks/x").await), (400, 91006));
-    assert_eq!(refused(&user.get("/v1/Nothing").await), (404, 20404));
-    assert_eq!(refused(&user.send(Method::PUT, "/v1/Sinks", &[]).await), (405, 20004));
+    assert_eq!(error_codes(&user.post("/v1/Subscriptions", &[("Description", "")]).await), (400, 91101));
+    assert_eq!(error_codes(&user.get("/v1/Sinks/x").await), (400, 91006));
+    assert_eq!(error_codes(&user.get("/v1/Nothing").await), (404, 20404));
+    assert_eq!(error_codes(&user.send(Method::PUT, "/v1/Sinks", &[]).await), (405, 20004));
     let too_long = "x".repeat(5_000);
     assert_eq!(
-        refused(&user.post(&format!("/v1/Sinks/{sink}"), &[("Description", &too_long)]).await),
+        error_codes(&user.post(&format!("/v1/Sinks/{sink}"), &[("Description", &too_long)]).await),
         (400, 20001)
     );
     let long = "x".repeat(2 << 20);
-    assert_eq!(refused(&user.post("/v1/Sinks", &[("Description", &long)]).await), (400, 20001));
+    assert_eq!(error_codes(&user.post("/v1/Sinks", &[("Description", &long)]).await), (400, 20001));
     let view = node.catalog.view();
     let account = view.account(caller.tenant.account()).unwrap();
     assert_eq!((account.sinks.len(), account.subscriptions.len()), (1, 0));
@@ -324,15 +334,15 @@ async fn operations_reject_unauthorized_roles_and_other_accounts() {
                 (_, true) => 200,
                 (_, false) => 400,
             };
-            let (status, answer) = user.send(method.clone(), path, &form).await;
+            let (status, response) = user.send(method.clone(), path, &form).await;
             assert_eq!(
                 (status.as_u16(), node.catalog.view().revision),
                 (expected, revision),
-                "{method} {path} by {role:?}: {answer}"
+                "{method} {path} by {role:?}: {response}"
             );
             assert!(
-                is_owner || expected != 200 || !answer.to_string().contains(&format!("{sink:?}")),
-                "{answer}"
+                is_owner || expected != 200 || !response.to_string().contains(&format!("{sink:?}")),
+                "{response}"
             );
         }
     }
@@ -343,8 +353,8 @@ async fn change_rate_limit_returns_twilio_code() {
     let change_limits = ChangeLimits { per_second: 1, burst: 1, running_max: 8 };
     let node = Node::start(NodeOptions { change_limits, ..NodeOptions::default() }).await;
     let user = User::of(&node, &node.caller("acme").await);
-    let answers = futures_util::future::join_all((0..20).map(|_| user.post("/v1/Sinks", &[]))).await;
-    assert!(answers.iter().any(|answer| refused(answer) == (429, 20429)));
+    let responses = futures_util::future::join_all((0..20).map(|_| user.post("/v1/Sinks", &[]))).await;
+    assert!(responses.iter().any(|response| error_codes(response) == (429, 20429)));
 }
 
 #[tokio::test]

@@ -79,7 +79,7 @@ impl Parameters {
 pub(crate) enum BaseUrl {
     Configured(String),
     /// Uses the host of each request.
-    OfRequest {
+    FromRequest {
         is_encrypted: bool,
     },
 }
@@ -89,7 +89,7 @@ impl BaseUrl {
     pub(super) fn of(&self, parts: &Parts) -> Result<String, TwilioError> {
         let is_encrypted = match self {
             Self::Configured(url) => return Ok(url.trim_end_matches('/').to_owned()),
-            Self::OfRequest { is_encrypted } => *is_encrypted,
+            Self::FromRequest { is_encrypted } => *is_encrypted,
         };
         let host = || parts.headers.get(header::HOST)?.to_str().ok()?.parse::<Authority>().ok();
         let host = Uri::authority(&parts.uri).cloned().or_else(host);

@@ -18,7 +18,7 @@ pub(super) async fn list(call: &Call) -> Result<TwilioResponse, TwilioError> {
     types.retain(|event_type| schema.is_none_or(|schema| event_type.schema.as_deref() == Some(schema)));
     let listed = |item: Arc<EventType>| PageItem { key: item.name.clone(), item };
     let types = types.into_iter().map(listed).collect();
-    page::answer(call, "types", &["SchemaId"], types, |event_type| document(call, event_type))
+    page::respond(call, "types", &["SchemaId"], types, |event_type| document(call, event_type))
 }
 
 pub(super) async fn fetch(call: &Call) -> Result<TwilioResponse, TwilioError> {

@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn every_operation_has_the_permission_of_a_method() {
         for Operation { verb, route, method, .. } in OPERATIONS {
-            let permission = permission::of_method(method).expect("the method exists");
+            let permission = permission::for_method(method).expect("the method exists");
             assert_eq!(permission::is_change(permission), verb != GET, "{verb} {route}");
         }
     }

@@ -21,7 +21,7 @@ const SIZE_MAX: u32 = 1000;
 ///
 /// `items` is the whole list in ascending key order. `key` is the response field that holds the items, and `filters`
 /// names the parameters that selected them.
-pub(super) fn answer<T, K: FromStr + Display + Ord>(
+pub(super) fn respond<T, K: FromStr + Display + Ord>(
     call: &Call,
     key: &str,
     filters: &[&str],

@@ -78,19 +78,19 @@ impl TwilioError {
     }
 
     /// Replaces the generic invalid request code with the more specific `code`.
-    pub(super) fn of_wrong_request(self, code: u32) -> Self {
+    pub(super) fn with_specific_code(self, code: u32) -> Self {
         let is_generic = self.code == INVALID_REQUEST;
         Self { code: if is_generic { code } else { self.code }, ..self }
     }
 
     /// Replaces the gRPC name `field` in the message with this API's name `parameter`.
-    pub(super) fn naming(mut self, field: &str, parameter: &str) -> Self {
+    pub(super) fn rename_field(mut self, field: &str, parameter: &str) -> Self {
         self.message = self.message.replace(field, parameter);
         self
     }
 
     /// Changes the status to 400, for an error that concerns a parameter rather than the path.
-    pub(super) fn of_parameter(self) -> Self {
+    pub(super) fn into_bad_request(self) -> Self {
         Self { status: StatusCode::BAD_REQUEST, ..self }
     }
 }

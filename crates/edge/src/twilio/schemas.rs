@@ -26,7 +26,7 @@ pub(super) async fn list_versions(call: &Call) -> Result<TwilioResponse, TwilioE
     let versions = call.control.list_schema_versions(call.tenant, call.name(0), &all)?.items;
     let listed = |item: VersionedSchema| PageItem { key: item.number, item };
     let versions = versions.into_iter().map(listed).collect();
-    page::answer(call, "schema_versions", &[], versions, |version| document_of(call, version))
+    page::respond(call, "schema_versions", &[], versions, |version| document_of(call, version))
 }
 
 pub(super) async fn fetch_version(call: &Call) -> Result<TwilioResponse, TwilioError> {

@@ -1,4 +1,4 @@
-//! `/v1/Sinks`. A sink is active from its creation on.
+//! `/v1/Sinks`. Sinks are active as soon as they are created.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::test_event;
 
-/// Codes of Twilio's dictionary.
+/// Twilio error codes.
 const NOT_CREATED: u32 = 91000;
 const SID_MALFORMED: u32 = 91006;
 
@@ -64,7 +64,7 @@ pub(super) async fn list(call: &Call) -> Result<TwilioResponse, TwilioError> {
     });
     let listed = |item: Arc<Sink>| PageItem { key: item.id, item };
     let sinks = sinks.into_iter().map(listed).collect();
-    page::answer(call, "sinks", &["InUse", "Status"], sinks, |sink| document(call, sink))
+    page::respond(call, "sinks", &["InUse", "Status"], sinks, |sink| document(call, sink))
 }
 
 pub(super) async fn create(call: &Call) -> Result<TwilioResponse, TwilioError> {
@@ -77,60 +77,60 @@ pub(super) async fn create(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let settings = SinkSettings { name: None, description, kind: Some(kind), delivery };
     let created = call.control.create_sink(call.tenant, settings).await;
     let created = created.map_err(|error| {
-        let refusal = TwilioError::from(error).of_wrong_request(NOT_CREATED);
-        refusal.naming(&format!("sink.{sink_type}"), "SinkConfiguration")
+        let error = TwilioError::from(error).with_specific_code(NOT_CREATED);
+        error.rename_field(&format!("sink.{sink_type}"), "SinkConfiguration")
     })?;
     Ok(TwilioResponse::created(&document(call, &created)))
 }
 
 pub(super) async fn fetch(call: &Call) -> Result<TwilioResponse, TwilioError> {
-    let sink = call.control.sink(call.tenant, call.name(0)).map_err(refusal)?;
+    let sink = call.control.sink(call.tenant, call.name(0)).map_err(lookup_error)?;
     Ok(TwilioResponse::found(&document(call, &sink)))
 }
 
-/// Changes the description: the rest of a sink never changes in this API.
+/// Updates the description, which is the only mutable field in this API.
 pub(super) async fn update(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let description = call.parameters.required("Description")?;
     let change =
         |_: &Sink, current: SinkSettings| Ok(SinkSettings { description: description.to_owned(), ..current });
-    call.control.sink(call.tenant, call.name(0)).map_err(refusal)?;
+    call.control.sink(call.tenant, call.name(0)).map_err(lookup_error)?;
     let updated = call.control.update_sink(call.tenant, call.name(0), "", change).await;
     let updated =
-        updated.map_err(|error| TwilioError::from(error).naming("sink.description", "Description"))?;
+        updated.map_err(|error| TwilioError::from(error).rename_field("sink.description", "Description"))?;
     Ok(TwilioResponse::found(&document(call, &updated)))
 }
 
 pub(super) async fn delete(call: &Call) -> Result<TwilioResponse, TwilioError> {
-    call.control.delete_sink(call.tenant, call.name(0), "").await.map_err(refusal)?;
+    call.control.delete_sink(call.tenant, call.name(0), "").await.map_err(lookup_error)?;
     Ok(TwilioResponse::deleted())
 }
 
 pub(super) async fn test(call: &Call) -> Result<TwilioResponse, TwilioError> {
-    test_event::send(&call.control, call.tenant, call.name(0)).await.map_err(refusal)?;
+    test_event::send(&call.control, call.tenant, call.name(0)).await.map_err(lookup_error)?;
     Ok(TwilioResponse::created(&json!({ "result": "submitted" })))
 }
 
-/// Every sink is valid from its creation on, as Twilio's are now; clients of former days ask nevertheless.
+/// Reports any existing sink as valid. Twilio no longer requires validation, but older clients still request it.
 pub(super) async fn validate(call: &Call) -> Result<TwilioResponse, TwilioError> {
     call.parameters.required("TestId")?;
-    call.control.sink(call.tenant, call.name(0)).map_err(refusal)?;
+    call.control.sink(call.tenant, call.name(0)).map_err(lookup_error)?;
     Ok(TwilioResponse::created(&json!({ "result": "valid" })))
 }
 
 /// Converts the error of a sink lookup. Twilio has no names, so an unknown name is reported as a malformed SID.
-pub(super) fn refusal(error: ControlError) -> TwilioError {
+pub(super) fn lookup_error(error: ControlError) -> TwilioError {
     if let ControlError::Catalog(ChangeError::NotFound { name, .. }) = &error
         && let Err(malformed) = name.parse::<SinkId>()
     {
         return TwilioError::new(StatusCode::BAD_REQUEST, SID_MALFORMED, malformed.to_string());
     }
-    TwilioError::from(error).of_wrong_request(SID_MALFORMED)
+    TwilioError::from(error).with_specific_code(SID_MALFORMED)
 }
 
 fn kind(name: &str, configuration: &str) -> Result<Kind, TwilioError> {
     let wrong = |problem: String| TwilioError::new(StatusCode::BAD_REQUEST, NOT_CREATED, problem);
     let unreadable = |error| wrong(format!("SinkConfiguration: {error}"));
-    // Serde would take the fields from an array, too.
+    // Serde would also deserialize the struct from an array.
     if !configuration.trim_start().starts_with('{') {
         return Err(wrong("SinkConfiguration: must be a JSON object".to_owned()));
     }

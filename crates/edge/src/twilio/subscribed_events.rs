@@ -11,7 +11,7 @@ use super::{
     call::{Call, segment},
     page::{self, PageItem},
     response::{TwilioError, TwilioResponse},
-    subscriptions::{check_type, of_types, types_empty, version},
+    subscriptions::{check_type, types_empty, types_error, version},
 };
 
 /// A code from Twilio's error dictionary.
@@ -22,7 +22,7 @@ pub(super) async fn list(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let listed = |chosen: &SubscribedType| PageItem { key: chosen.event_type.clone(), item: chosen.clone() };
     let mut types: Vec<_> = subscription.types.iter().map(listed).collect();
     types.sort_by(|one, other| one.key.cmp(&other.key));
-    page::answer(call, "types", &[], types, |chosen| document(call, &subscription, chosen))
+    page::respond(call, "types", &[], types, |chosen| document(call, &subscription, chosen))
 }
 
 pub(super) async fn create(call: &Call) -> Result<TwilioResponse, TwilioError> {
@@ -77,7 +77,7 @@ async fn change(
         Ok(settings)
     };
     let changed = call.control.update_subscription(call.tenant, call.name(0), "", change).await;
-    Ok(changed.map_err(of_types)?.subscription)
+    Ok(changed.map_err(types_error)?.subscription)
 }
 
 fn chosen(call: &Call, subscription: &Subscription, event_type: &str) -> Result<Value, TwilioError> {

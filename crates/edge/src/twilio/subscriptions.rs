@@ -37,14 +37,14 @@ pub(super) async fn list(call: &Call) -> Result<TwilioResponse, TwilioError> {
     subscriptions.retain(|status| sink.is_none_or(|sink| sink == Some(status.subscription.sink)));
     let listed = |item: SubscriptionStatus| PageItem { key: item.subscription.id, item: item.subscription };
     let subscriptions = subscriptions.into_iter().map(listed).collect();
-    page::answer(call, "subscriptions", &["SinkSid"], subscriptions, |subscription| {
+    page::respond(call, "subscriptions", &["SinkSid"], subscriptions, |subscription| {
         document(call, subscription)
     })
 }
 
 pub(super) async fn create(call: &Call) -> Result<TwilioResponse, TwilioError> {
     if call.parameters.get("Description") == Some("") {
-        return Err(TwilioError::invalid("Description must not be empty").of_wrong_request(NOT_CREATED));
+        return Err(TwilioError::invalid("Description must not be empty").with_specific_code(NOT_CREATED));
     }
     let description = call.parameters.required("Description")?.to_owned();
     let sink_id = call.parameters.required("SinkSid")?.to_owned();
@@ -53,7 +53,9 @@ pub(super) async fn create(call: &Call) -> Result<TwilioResponse, TwilioError> {
     if selectors.is_empty() {
         return Err(types_empty());
     }
-    call.control.sink(call.tenant, &sink_id).map_err(|error| sinks::refusal(error).of_parameter())?;
+    call.control
+        .sink(call.tenant, &sink_id)
+        .map_err(|error| sinks::lookup_error(error).into_bad_request())?;
     selectors.iter().try_for_each(|selector| check_type(call, &selector.event_type))?;
     let includes_subaccounts = call.parameters.parsed(SUBACCOUNTS)?.unwrap_or(false);
     let settings = SubscriptionSettings {
@@ -65,7 +67,7 @@ pub(super) async fn create(call: &Call) -> Result<TwilioResponse, TwilioError> {
         drains_old_sink: false,
     };
     let created = call.control.create_subscription(call.tenant, settings, StartAt::Next).await;
-    let created = created.map_err(|error| of_types(error).of_wrong_request(NOT_CREATED))?;
+    let created = created.map_err(|error| types_error(error).with_specific_code(NOT_CREATED))?;
     Ok(TwilioResponse::created(&document(call, &created.subscription)))
 }
 
@@ -81,7 +83,9 @@ pub(super) async fn update(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let sink = call.parameters.get("SinkSid");
     if let Some(sink) = sink {
         call.control.subscription(call.tenant, call.name(0))?;
-        call.control.sink(call.tenant, sink).map_err(|error| sinks::refusal(error).of_parameter())?;
+        call.control
+            .sink(call.tenant, sink)
+            .map_err(|error| sinks::lookup_error(error).into_bad_request())?;
     }
     let change = |stored: &Subscription| {
         let settings = SubscriptionSettings::of(stored);
@@ -107,12 +111,12 @@ pub(super) fn types_empty() -> TwilioError {
 /// the subscription is invalid.
 pub(super) fn check_type(call: &Call, event_type: &str) -> Result<(), TwilioError> {
     let found = call.control.event_type(call.tenant, event_type);
-    found.map(drop).map_err(|error| TwilioError::from(error).of_parameter())
+    found.map(drop).map_err(|error| TwilioError::from(error).into_bad_request())
 }
 
 /// Converts an error about a subscription's event types.
-pub(super) fn of_types(error: ControlError) -> TwilioError {
-    TwilioError::from(error).naming("subscription.selectors", "Types")
+pub(super) fn types_error(error: ControlError) -> TwilioError {
+    TwilioError::from(error).rename_field("subscription.selectors", "Types")
 }
 
 /// Without a version, the subscription is pinned to the current latest version.

@@ -58,7 +58,7 @@ fn perform(store: &StoreShared, job: BackgroundJob) {
                 secondary_index::remove_file(fs, path);
             }
             let path = segment.path.clone();
-            if let Err(error) = store.pool.give(fs, segment) {
+            if let Err(error) = store.pool.recycle(fs, segment) {
                 store.fatal.set(Fatal::new("recycle", &path, &error));
             }
         }

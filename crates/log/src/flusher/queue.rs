@@ -29,7 +29,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(1);
 pub type OnDurable = Box<dyn FnOnce(Result<(), Fatal>) + Send>;
 
 /// A callback that runs when the queue has capacity. May run on any thread and must not block.
-pub type OnRoom = Box<dyn FnOnce() + Send>;
+pub type OnCapacity = Box<dyn FnOnce() + Send>;
 
 /// A callback that runs when a log's files are no longer in use. May run on any thread and must not block. It is
 /// dropped without being called if the store closes first.
@@ -115,7 +115,7 @@ struct Waiting {
     writing_since: Option<Duration>,
     is_stall_reported: bool,
     stop: Option<Stop>,
-    waiting_for_capacity: Vec<OnRoom>,
+    waiting_for_capacity: Vec<OnCapacity>,
 }
 
 impl Waiting {
@@ -165,14 +165,14 @@ impl RequestQueue {
     }
 
     /// Calls the callback as soon as the bytes queued or being written are below the limit, or the store is closed.
-    pub(crate) fn when_room(&self, on_room: OnRoom) {
+    pub(crate) fn on_capacity(&self, callback: OnCapacity) {
         let mut waiting = self.waiting.lock();
         if waiting.unfinished_bytes >= self.bytes_max && waiting.stop.is_none() {
-            waiting.waiting_for_capacity.push(on_room);
+            waiting.waiting_for_capacity.push(callback);
             return;
         }
         drop(waiting);
-        on_room();
+        callback();
     }
 
     /// Queues a request, or returns it as the error if the store is closed.
@@ -205,7 +205,7 @@ impl RequestQueue {
         let ready = std::mem::take(&mut waiting.waiting_for_capacity);
         drop(waiting);
         self.notify();
-        ready.into_iter().for_each(|on_room| on_room());
+        ready.into_iter().for_each(|callback| callback());
     }
 
     pub(crate) fn is_stopped(&self) -> bool {
@@ -250,7 +250,7 @@ impl RequestQueue {
         let ready = std::mem::take(&mut waiting.waiting_for_capacity);
         // Release the lock first, because a callback may append immediately.
         drop(waiting);
-        ready.into_iter().for_each(|on_room| on_room());
+        ready.into_iter().for_each(|callback| callback());
         after
     }
 

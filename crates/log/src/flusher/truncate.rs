@@ -9,7 +9,7 @@ use crate::{
     background::BackgroundJob,
     error::Fatal,
     frame::Position,
-    journal::{LogFacts, Truncation},
+    journal::{LogMetadata, Truncation},
     log::state::LogShared,
     segment::Segment,
     segment::active::{ActiveSegment, Continuation},
@@ -34,7 +34,7 @@ impl FrameRemoval<'_> {
             None => {
                 let truncation = Truncation { segment: SegmentNumber::NONE, byte: 0, next_segment };
                 // Clear the sync mark too. Otherwise recovery would report the removed frames as lost.
-                self.record(|facts| (facts.truncation, facts.sync_mark) = (Some(truncation), None))?;
+                self.record(|metadata| (metadata.truncation, metadata.sync_mark) = (Some(truncation), None))?;
                 // Start a new segment for the next frame. The old segment's number is now dead, so recovery would
                 // discard frames appended to it.
                 self.writer.active = None;
@@ -53,7 +53,7 @@ impl FrameRemoval<'_> {
                 let number = target.header.number;
                 let truncation = Truncation { segment: number, byte: extent.end_byte, next_segment };
                 let mark = extent.mark(number);
-                self.record(|facts| (facts.truncation, facts.sync_mark) = (Some(truncation), mark))?;
+                self.record(|metadata| (metadata.truncation, metadata.sync_mark) = (Some(truncation), mark))?;
                 let freed = self.log.truncate_segments(number, extent);
                 // The truncated frames remain in the file with a valid nonce and chain, so new frames written over them
                 // could chain into them. Never append to this segment again.
@@ -62,7 +62,7 @@ impl FrameRemoval<'_> {
                 freed
             }
         };
-        let purged = self.store.journal.lock().facts(self.log.id).purged;
+        let purged = self.store.journal.lock().metadata(self.log.id).purged;
         self.writer.previous = self.log.reset_done(purged);
         assert!(
             self.writer.previous.map(|previous| previous.index)
@@ -77,13 +77,13 @@ impl FrameRemoval<'_> {
     pub(super) fn purge(self, position: Position, start_offset: u64) -> Result<(), Fatal> {
         // Record the purge point before deleting any file. Otherwise recovery would report the missing files as
         // corruption.
-        self.record(|facts| {
+        self.record(|metadata| {
             assert!(
-                facts.purged.is_none_or(|purged| purged.index <= position.index),
+                metadata.purged.is_none_or(|purged| purged.index <= position.index),
                 "invariant violation: the purge point moved back from {:?} to {position:?}",
-                facts.purged
+                metadata.purged
             );
-            (facts.purged, facts.start_offset) = (Some(position), start_offset);
+            (metadata.purged, metadata.start_offset) = (Some(position), start_offset);
         })?;
         let freed = self.log.free_up_to(position.index);
         self.recycle(freed);
@@ -96,9 +96,9 @@ impl FrameRemoval<'_> {
             Truncation { segment: SegmentNumber::NONE, byte: 0, next_segment: self.writer.next_segment };
         // Use one record for both changes. A crash between two records would leave frames below the new start that
         // recovery treats as part of the log.
-        self.record(|facts| {
-            (facts.purged, facts.start_offset) = (Some(position), start_offset);
-            (facts.truncation, facts.sync_mark) = (Some(truncation), None);
+        self.record(|metadata| {
+            (metadata.purged, metadata.start_offset) = (Some(position), start_offset);
+            (metadata.truncation, metadata.sync_mark) = (Some(truncation), None);
         })?;
         self.writer.active = None;
         let freed = self.log.take_segments();
@@ -108,11 +108,11 @@ impl FrameRemoval<'_> {
     }
 
     /// Durably records a change in the journal. Must be called before any file is modified.
-    fn record(&self, change: impl FnOnce(&mut LogFacts)) -> Result<(), Fatal> {
+    fn record(&self, change: impl FnOnce(&mut LogMetadata)) -> Result<(), Fatal> {
         let mut journal = self.store.journal.lock();
-        let mut facts = journal.facts(self.log.id).clone();
-        change(&mut facts);
-        journal.record_facts(facts)?;
+        let mut metadata = journal.metadata(self.log.id).clone();
+        change(&mut metadata);
+        journal.record_metadata(metadata)?;
         journal.sync()
     }
 

@@ -60,8 +60,8 @@ impl MemoryFileSystem {
 
     /// Lets `passing` more file or directory syncs succeed, then makes the next one falsely report success. The changes
     /// that it covered are lost in a crash, even after later syncs.
-    pub fn lie_at_sync(&self, passing: u64) {
-        self.disk.lock().faults.lie_at_sync(passing);
+    pub fn drop_sync(&self, passing: u64) {
+        self.disk.lock().faults.drop_sync(passing);
     }
 
     /// Lets `passing` more calls of any kind succeed, then fails the next one.

@@ -32,7 +32,7 @@ impl Truncation {
 
 /// The metadata that a log stores outside its segments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LogFacts {
+pub(crate) struct LogMetadata {
     pub(crate) id: u32,
     pub(crate) name: String,
     pub(crate) replica: u64,
@@ -45,7 +45,7 @@ pub(crate) struct LogFacts {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Record {
-    Facts(LogFacts),
+    Metadata(LogMetadata),
     SyncMarks(Vec<(u32, SyncMark)>),
     /// A clean shutdown. The sync marks of these logs are their exact ends.
     CleanStop(Vec<u32>),
@@ -53,7 +53,7 @@ pub(super) enum Record {
     Confirmation,
 }
 
-const KIND_FACTS: u8 = 1;
+const KIND_METADATA: u8 = 1;
 const KIND_SYNC_MARKS: u8 = 2;
 const KIND_CLEAN_STOP: u8 = 3;
 const KIND_CONFIRMATION: u8 = 4;
@@ -65,9 +65,9 @@ impl Record {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new();
         match self {
-            Self::Facts(facts) => {
-                out.u8(KIND_FACTS);
-                put_facts(&mut out, facts);
+            Self::Metadata(metadata) => {
+                out.u8(KIND_METADATA);
+                put_metadata(&mut out, metadata);
             }
             Self::SyncMarks(marks) => {
                 out.u8(KIND_SYNC_MARKS).count(marks.len());
@@ -92,7 +92,7 @@ impl Record {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut fields = Reader::new(bytes, "journal record");
         let record = match fields.u8()? {
-            KIND_FACTS => Self::Facts(take_facts(&mut fields)?),
+            KIND_METADATA => Self::Metadata(take_metadata(&mut fields)?),
             KIND_SYNC_MARKS => {
                 let count = fields.count(LOG_ID_BYTES + SYNC_MARK_BYTES)?;
                 let mut marks = Vec::with_capacity(count);
@@ -113,45 +113,45 @@ impl Record {
     }
 }
 
-fn put_facts(out: &mut Writer, facts: &LogFacts) {
-    out.u32(facts.id).u64(facts.replica).u64(facts.start_offset).text(&facts.name);
-    out.bool(facts.vote.is_some());
-    if let Some(vote) = &facts.vote {
+fn put_metadata(out: &mut Writer, metadata: &LogMetadata) {
+    out.u32(metadata.id).u64(metadata.replica).u64(metadata.start_offset).text(&metadata.name);
+    out.bool(metadata.vote.is_some());
+    if let Some(vote) = &metadata.vote {
         out.byte_string(vote);
     }
-    out.bool(facts.purged.is_some());
-    if let Some(Position { term, leader, index }) = facts.purged {
+    out.bool(metadata.purged.is_some());
+    if let Some(Position { term, leader, index }) = metadata.purged {
         out.u64(term).u64(leader).u64(index);
     }
-    out.bool(facts.truncation.is_some());
-    if let Some(Truncation { segment, byte, next_segment }) = facts.truncation {
+    out.bool(metadata.truncation.is_some());
+    if let Some(Truncation { segment, byte, next_segment }) = metadata.truncation {
         out.u64(segment.0).u64(byte).u64(next_segment.0);
     }
-    out.bool(facts.sync_mark.is_some());
-    if let Some(mark) = &facts.sync_mark {
+    out.bool(metadata.sync_mark.is_some());
+    if let Some(mark) = &metadata.sync_mark {
         put_sync_mark(out, mark);
     }
 }
 
-fn take_facts(fields: &mut Reader<'_>) -> Result<LogFacts, Malformed> {
+fn take_metadata(fields: &mut Reader<'_>) -> Result<LogMetadata, Malformed> {
     let (id, replica, start_offset) = (fields.u32()?, fields.u64()?, fields.u64()?);
     let name = fields.text()?.to_owned();
-    let mut facts = LogFacts { id, name, replica, start_offset, ..LogFacts::default() };
+    let mut metadata = LogMetadata { id, name, replica, start_offset, ..LogMetadata::default() };
     if fields.bool()? {
-        facts.vote = Some(fields.byte_string()?.to_vec());
+        metadata.vote = Some(fields.byte_string()?.to_vec());
     }
     if fields.bool()? {
-        facts.purged = Some(Position { term: fields.u64()?, leader: fields.u64()?, index: fields.u64()? });
+        metadata.purged = Some(Position { term: fields.u64()?, leader: fields.u64()?, index: fields.u64()? });
     }
     if fields.bool()? {
         let (segment, byte) = (SegmentNumber(fields.u64()?), fields.u64()?);
         let next_segment = SegmentNumber(fields.u64()?);
-        facts.truncation = Some(Truncation { segment, byte, next_segment });
+        metadata.truncation = Some(Truncation { segment, byte, next_segment });
     }
     if fields.bool()? {
-        facts.sync_mark = Some(take_sync_mark(fields)?);
+        metadata.sync_mark = Some(take_sync_mark(fields)?);
     }
-    Ok(facts)
+    Ok(metadata)
 }
 
 fn put_sync_mark(out: &mut Writer, mark: &SyncMark) {

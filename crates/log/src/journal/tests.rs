@@ -22,8 +22,8 @@ fn reopen(fs: &MemoryFileSystem) -> Result<Journal, OpenError> {
     Journal::open(&Environment::system(), Arc::new(fs.clone()), Path::new(DIR), SEGMENT_BYTES)
 }
 
-fn facts(id: u32, vote: u8) -> LogFacts {
-    LogFacts { id, name: format!("events-{id}"), vote: Some(vec![vote; 18]), ..LogFacts::default() }
+fn metadata(id: u32, vote: u8) -> LogMetadata {
+    LogMetadata { id, name: format!("events-{id}"), vote: Some(vec![vote; 18]), ..LogMetadata::default() }
 }
 
 fn mark(segment: u64, byte: u64) -> SyncMark {
@@ -34,7 +34,7 @@ fn mark(segment: u64, byte: u64) -> SyncMark {
 /// confirmation out of all unsynced writes, and reopens the journal.
 fn reopened(meanwhile: impl FnOnce(&mut Journal)) -> Result<Journal, OpenError> {
     let (fs, mut journal) = journal();
-    journal.record_facts(facts(1, 1)).expect("record");
+    journal.record_metadata(metadata(1, 1)).expect("record");
     let PendingSync { dirty, nonce, end_byte } = journal.pending_sync().expect("no marks are pending");
     dirty.file.sync().expect("sync");
     meanwhile(&mut journal);
@@ -54,7 +54,7 @@ fn reopened(meanwhile: impl FnOnce(&mut Journal)) -> Result<Journal, OpenError> 
 
 #[test]
 fn a_record_added_during_a_sync_does_not_count_as_synced() {
-    let journal = reopened(|journal| journal.record_facts(facts(2, 1)).expect("record"));
+    let journal = reopened(|journal| journal.record_metadata(metadata(2, 1)).expect("record"));
     let journal = journal.expect("a torn tail is not corruption");
     assert!(journal.log("events-1").is_some() && journal.log("events-2").is_none());
 }
@@ -64,7 +64,7 @@ fn sync_does_not_cover_a_replacement_journal() {
     let journal = reopened(|journal| {
         let replaced = journal.nonce;
         while journal.nonce == replaced {
-            journal.record_facts(facts(2, 1)).expect("record");
+            journal.record_metadata(metadata(2, 1)).expect("record");
         }
     });
     journal.expect("a torn tail is not corruption");
@@ -74,7 +74,7 @@ fn sync_does_not_cover_a_replacement_journal() {
 fn confirmed() -> MemoryFileSystem {
     let (fs, mut journal) = journal();
     for vote in 1..4 {
-        journal.record_facts(facts(1, vote)).expect("record");
+        journal.record_metadata(metadata(1, vote)).expect("record");
         journal.sync().expect("sync");
     }
     journal.note_synced_ends(&[(1, mark(1, 700))]);
@@ -88,7 +88,7 @@ fn every_flipped_bit_of_a_confirmed_journal_is_harmless_or_reported() {
     let path = Path::new(DIR).join(FILE_NAME);
     let content = fs.content(&path).expect("journal");
     let end = content.iter().rposition(|byte| *byte != 0).expect("records") as u64;
-    let whole = LogFacts { sync_mark: Some(mark(1, 700)), ..facts(1, 3) };
+    let whole = LogMetadata { sync_mark: Some(mark(1, 700)), ..metadata(1, 3) };
     let (mut reported, mut harmless) = (0, 0);
     for at in 0..=end {
         for bit in 0..8 {
@@ -110,32 +110,32 @@ fn every_flipped_bit_of_a_confirmed_journal_is_harmless_or_reported() {
 #[test]
 fn sync_mark_is_recorded_with_the_next_sync() {
     let (fs, mut journal) = journal();
-    journal.record_facts(facts(1, 1)).expect("record");
+    journal.record_metadata(metadata(1, 1)).expect("record");
     journal.note_synced_ends(&[(1, mark(1, 600))]);
     journal.note_synced_ends(&[(1, mark(1, 900))]);
     let written = journal.end_byte;
     journal.sync().expect("sync");
     assert!(journal.end_byte - written < 100, "one record for both");
     let journal = reopen(&fs.crashed(|_| Keep::Nothing)).expect("open");
-    assert_eq!(journal.facts(1).sync_mark, Some(mark(1, 900)));
+    assert_eq!(journal.metadata(1).sync_mark, Some(mark(1, 900)));
 }
 
 #[test]
 fn truncation_discards_a_pending_sync_mark() {
     let (fs, mut journal) = journal();
-    journal.record_facts(facts(1, 1)).expect("record");
+    journal.record_metadata(metadata(1, 1)).expect("record");
     journal.note_synced_ends(&[(1, mark(2, 900))]);
-    let truncated = LogFacts { sync_mark: Some(mark(1, 600)), ..facts(1, 1) };
-    journal.record_facts(truncated.clone()).expect("record");
+    let truncated = LogMetadata { sync_mark: Some(mark(1, 600)), ..metadata(1, 1) };
+    journal.record_metadata(truncated.clone()).expect("record");
     journal.confirm().expect("confirm");
-    assert_eq!(reopen(&fs).expect("open").facts(1), &truncated);
+    assert_eq!(reopen(&fs).expect("open").metadata(1), &truncated);
 }
 
 #[test]
 fn marks_of_many_logs_rarely_rewrite_the_journal() {
     let (_fs, mut journal) = journal();
     for id in 1..65 {
-        journal.record_facts(facts(id, 1)).expect("record");
+        journal.record_metadata(metadata(id, 1)).expect("record");
     }
     let first = journal.nonce;
     for round in 1..1001 {
@@ -149,7 +149,7 @@ fn marks_of_many_logs_rarely_rewrite_the_journal() {
 #[test]
 fn a_confirmed_journal_is_not_synced_again() {
     let (fs, mut journal) = journal();
-    journal.record_facts(facts(1, 1)).expect("record");
+    journal.record_metadata(metadata(1, 1)).expect("record");
     journal.confirm().expect("confirm");
     let syncs = fs.syncs();
     journal.confirm().expect("confirm");

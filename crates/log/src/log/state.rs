@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use crate::{
     error::ReadError,
     frame::{self, Frame, NewFrame, Position},
-    journal::{LogFacts, SyncMark},
+    journal::{LogMetadata, SyncMark},
     log::tail_cache::TailCache,
     secondary_index::SecondaryIndex,
     segment::active::{ActiveSegment, LogEnd},
@@ -107,13 +107,13 @@ impl State {
     /// Returns the newest segment that starts at or before `index`.
     pub(super) fn segment_at(&self, index: u64) -> Option<&Segment> {
         let above = self.segments.partition_point(|segment| segment.header.first_index <= index);
-        above.checked_sub(1).map(|place| &self.segments[place])
+        above.checked_sub(1).map(|at| &self.segments[at])
     }
 
     /// Returns the newest segment that starts at or before `offset`.
     pub(super) fn segment_of_offset(&self, offset: u64) -> Option<&Segment> {
         let above = self.segments.partition_point(|segment| segment.header.base_offset <= offset);
-        above.checked_sub(1).map(|place| &self.segments[place])
+        above.checked_sub(1).map(|at| &self.segments[at])
     }
 
     /// Returns the first index that must not be read from `segment`. The disk may hold older versions of cached frames,
@@ -145,7 +145,7 @@ impl State {
 impl LogShared {
     /// Returns the shared state of a recovered log, and the end position for its segment writer.
     pub(crate) fn new(
-        facts: &LogFacts,
+        metadata: &LogMetadata,
         dir: PathBuf,
         roll: RollPolicy,
         recovered: Recovered,
@@ -154,15 +154,16 @@ impl LogShared {
         let newest = segments.last();
         let written = newest.and_then(newest_position);
         // A log that was restarted after a snapshot may have no frames yet. It continues after the purge point.
-        let last = written.max_by_index(facts.purged);
-        let first_offset = segments.first().map_or(facts.start_offset, |segment| segment.header.base_offset);
+        let last = written.max_by_index(metadata.purged);
+        let first_offset =
+            segments.first().map_or(metadata.start_offset, |segment| segment.header.base_offset);
         let state = State {
-            purged: facts.purged,
+            purged: metadata.purged,
             last,
             flushed: last.map(|last| last.index),
-            start_offset: if facts.purged.is_some() { facts.start_offset } else { first_offset },
-            next_offset: newest.map_or(facts.start_offset, |segment| segment.extent.end_offset),
-            vote: facts.vote.clone(),
+            start_offset: if metadata.purged.is_some() { metadata.start_offset } else { first_offset },
+            next_offset: newest.map_or(metadata.start_offset, |segment| segment.extent.end_offset),
+            vote: metadata.vote.clone(),
             roll,
             cache: TailCache::default(),
             torn_tail,
@@ -173,9 +174,9 @@ impl LogShared {
         let active = newest.map(|segment| ActiveSegment::of(segment, continuation));
         let end = LogEnd { active, next_segment, previous: last };
         let log = Self {
-            id: facts.id,
-            name_checksum: crc32fast::hash(facts.name.as_bytes()),
-            replica: facts.replica,
+            id: metadata.id,
+            name_checksum: crc32fast::hash(metadata.name.as_bytes()),
+            replica: metadata.replica,
             dir,
             was_tail_torn: OnceLock::new(),
             damage: OnceLock::new(),

@@ -4,7 +4,7 @@ use super::{QUARANTINE_DIR, files::Quarantine};
 use crate::{
     error::{Fatal, OpenError},
     flusher::queue::{OnReleased, Request, Work},
-    journal::LogFacts,
+    journal::LogMetadata,
     store::{Store, layout::LOGS_DIR},
 };
 
@@ -42,12 +42,12 @@ impl Store {
         for file in disk.fs.list(&dir).map_err(|error| Fatal::new("list", &dir, &error))? {
             quarantine.take(&dir, &file)?;
         }
-        let Some(facts) = disk.journal.lock().log(name).cloned() else { return Ok(()) };
+        let Some(metadata) = disk.journal.lock().log(name).cloned() else { return Ok(()) };
         // Update the journal last, because a log that has files but no journal record cannot be opened. The record is
         // kept under an unused name.
-        let retired = LogFacts { name: format!("{name}.retired.{}", facts.replica), ..facts };
+        let retired = LogMetadata { name: format!("{name}.retired.{}", metadata.replica), ..metadata };
         let mut journal = disk.journal.lock();
-        let recorded = journal.record_facts(retired).and_then(|()| journal.confirm());
+        let recorded = journal.record_metadata(retired).and_then(|()| journal.confirm());
         drop(journal);
         Ok(recorded.inspect_err(|fatal| disk.fatal.set(fatal.clone()))?)
     }

@@ -118,7 +118,7 @@ impl Log {
             KeyedSource::Disk(range) => range,
         };
         match self.candidates(&range, key) {
-            Some(candidates) => self.noted(range.read(candidates, bytes_max)).map(Some),
+            Some(candidates) => self.record_read_error(range.read(candidates, bytes_max)).map(Some),
             None => self.read_all(range.indexes, bytes_max),
         }
     }
@@ -145,10 +145,10 @@ impl Log {
                     frames.push(frame);
                     true
                 });
-                self.noted(scanned)?;
+                self.record_read_error(scanned)?;
                 frames
             }
-            _ => self.noted(self.read_backwards(
+            _ => self.record_read_error(self.read_backwards(
                 indexes.end.saturating_sub(BACKWARD_FRAMES).max(indexes.start)..indexes.end,
             ))?,
         };

@@ -100,11 +100,12 @@ impl Pool {
     }
 
     /// Durably moves a freed segment's file into the pool, or deletes it if it cannot be reused.
-    pub(crate) fn give(&self, fs: &dyn FileSystem, spare: Spare) -> io::Result<()> {
+    pub(crate) fn recycle(&self, fs: &dyn FileSystem, spare: Spare) -> io::Result<()> {
         let length = spare.file.length()?;
         let is_excluded = spare.path.parent().is_some_and(|dir| self.spares.lock().excluded.contains(dir));
-        let place = if fits(length, self.segment_bytes) && !is_excluded { self.reserve() } else { None };
-        let Some(path) = place else {
+        let reserved_path =
+            if fits(length, self.segment_bytes) && !is_excluded { self.reserve() } else { None };
+        let Some(path) = reserved_path else {
             fs.remove(&spare.path)?;
             return sync_parent(fs, &spare.path);
         };
@@ -286,7 +287,7 @@ mod tests {
         let (fs, pool) = filled();
         let spare = pool.take(SEGMENT_BYTES).expect("a spare file");
         let reader = Arc::clone(&spare.file);
-        pool.give(&fs, spare).expect("give");
+        pool.recycle(&fs, spare).expect("give");
         assert!(pool.take(SEGMENT_BYTES).is_none());
         drop(reader);
         assert!(pool.take(SEGMENT_BYTES).is_some());
@@ -301,7 +302,7 @@ mod tests {
         fs.create_dir(dir).expect("create directory");
         let file = write_zeros(&fs, &path, SEGMENT_BYTES, &|_| true).expect("write").expect("enough space");
         pool.exclude(dir);
-        pool.give(&fs, Spare { path, file }).expect("give");
+        pool.recycle(&fs, Spare { path, file }).expect("give");
         assert!([dir, &pool.dir].iter().all(|dir| fs.list(dir).expect("list").is_empty()));
     }
 
@@ -314,7 +315,7 @@ mod tests {
             let path = PathBuf::from("/pool/freed.seg");
             let file = fs.create(&path).expect("create");
             file.write_all_at(&vec![1; usize::try_from(length).expect("small")], 0).expect("write");
-            pool.give(&fs, Spare { path, file }).expect("give");
+            pool.recycle(&fs, Spare { path, file }).expect("give");
             assert!(pool.take(SEGMENT_BYTES).is_none(), "a file of {length} bytes was kept");
         }
     }
@@ -347,9 +348,9 @@ mod tests {
     fn freed_file_does_not_take_a_reserved_slot() {
         let (fs, pool) = filled();
         let freed = pool.take(SEGMENT_BYTES).expect("a spare file");
-        let place = pool.reserve();
-        pool.give(&fs, freed).expect("give");
-        assert!(place.is_some() && fs.paths().is_empty());
+        let reserved_path = pool.reserve();
+        pool.recycle(&fs, freed).expect("give");
+        assert!(reserved_path.is_some() && fs.paths().is_empty());
     }
 
     #[test]

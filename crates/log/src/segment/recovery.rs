@@ -15,7 +15,7 @@ use fanfare_environment::{Bug, planted};
 use crate::{
     error::{Fatal, OpenError, ScanError},
     fs::{File, FileSystem},
-    journal::LogFacts,
+    journal::LogMetadata,
     segment::active::Continuation,
     segment::index::{Extent, INDEX_VERSION},
     segment::number::SegmentNumber,
@@ -37,7 +37,7 @@ pub(crate) struct Recovered {
 pub(crate) struct Recovery<'a> {
     pub(crate) fs: &'a dyn FileSystem,
     pub(crate) dir: &'a Path,
-    pub(crate) facts: &'a LogFacts,
+    pub(crate) metadata: &'a LogMetadata,
     /// Whether the log was closed cleanly, in which case its sync mark is its exact end.
     pub(crate) closed: bool,
     pub(crate) log: u32,
@@ -61,7 +61,7 @@ impl Recovery<'_> {
         // Never reuse the numbers of truncated segments. Their files may still exist, with headers that would link a
         // new segment of the same number to removed frames.
         let next_segment = next_segment
-            .max(self.facts.truncation.map_or(SegmentNumber::FIRST, |truncation| truncation.next_segment));
+            .max(self.metadata.truncation.map_or(SegmentNumber::FIRST, |truncation| truncation.next_segment));
         let live: Vec<SegmentNumber> =
             begun.iter().copied().filter(|number| !self.is_truncated(*number)).collect();
         // Validate the chain before removing anything, so that all other files are preserved if a segment is missing.
@@ -83,7 +83,7 @@ impl Recovery<'_> {
         }
         // A truncated segment still has frames with its nonce after its end, so it cannot be appended to. Any other
         // segment continues with a new nonce, because a crash may have left later frames that chain to a lost one.
-        let continuation = match (segments.last(), self.facts.truncation) {
+        let continuation = match (segments.last(), self.metadata.truncation) {
             (Some(newest), Some(truncation)) if truncation.segment == newest.header.number => {
                 Continuation::Truncated
             }
@@ -98,15 +98,15 @@ impl Recovery<'_> {
     }
 
     fn is_truncated(&self, number: SegmentNumber) -> bool {
-        self.facts.truncation.is_some_and(|truncation| truncation.removes(number))
+        self.metadata.truncation.is_some_and(|truncation| truncation.removes(number))
     }
 
     /// Follows the headers from the newest live segment back to the purge point. Returns the segments oldest first.
     fn chain(&self, live: &[SegmentNumber]) -> Result<Vec<Found>, OpenError> {
         let marked = self
-            .facts
+            .metadata
             .sync_mark
-            .filter(|mark| Some(mark.index) > self.facts.purged.map(|purged| purged.index));
+            .filter(|mark| Some(mark.index) > self.metadata.purged.map(|purged| purged.index));
         // A sync mark above the purge point refers to a segment that was synced. If that file is missing, recovering
         // from an older segment would silently lose the frames up to the mark.
         if let Some(mark) = marked.filter(|mark| live.last().is_none_or(|newest| *newest < mark.segment)) {
@@ -120,7 +120,7 @@ impl Recovery<'_> {
             }
             let found = self.read_header(number)?;
             let purged_before =
-                self.facts.purged.is_some_and(|purged| found.header.first_index <= purged.index + 1);
+                self.metadata.purged.is_some_and(|purged| found.header.first_index <= purged.index + 1);
             wanted = found.header.predecessor.map(|before| before.number).filter(|_| !purged_before);
             chain.push(found);
         }
@@ -130,11 +130,12 @@ impl Recovery<'_> {
 
     fn missing(&self, number: SegmentNumber) -> OpenError {
         let path = self.dir.join(number.segment_file());
-        self.corrupt(&path, 0, "segment file is missing", self.facts.start_offset)
+        self.corrupt(&path, 0, "segment file is missing", self.metadata.start_offset)
     }
 
     fn corrupt(&self, path: &Path, at: u64, what: &str, first_offset: u64) -> OpenError {
-        let end_offset = self.facts.sync_mark.map_or(first_offset, |mark| mark.end_offset.max(first_offset));
+        let end_offset =
+            self.metadata.sync_mark.map_or(first_offset, |mark| mark.end_offset.max(first_offset));
         let path = path.display().to_string();
         OpenError::Corrupt { path, at, what: what.to_owned(), first_offset, end_offset }
     }
@@ -146,10 +147,10 @@ impl Recovery<'_> {
         file.read_at(&mut bytes, 0).map_err(|error| Fatal::new("read", &path, &error))?;
         let header = SegmentHeader::decode(&bytes).map_err(|error| match error {
             HeaderError::Newer(version) => OpenError::Newer { path: path.display().to_string(), version },
-            HeaderError::Bad(what) => self.corrupt(&path, 0, what, self.facts.start_offset),
+            HeaderError::Bad(what) => self.corrupt(&path, 0, what, self.metadata.start_offset),
         })?;
-        if !header.is_of(number, self.facts.replica, self.log) {
-            return Err(self.corrupt(&path, 0, "segment belongs to another log", self.facts.start_offset));
+        if !header.is_of(number, self.metadata.replica, self.log) {
+            return Err(self.corrupt(&path, 0, "segment belongs to another log", self.metadata.start_offset));
         }
         Ok(Found { header, path, file })
     }
@@ -228,8 +229,9 @@ impl Recovery<'_> {
     fn newest(&self, found: Found) -> Result<Segment, OpenError> {
         let Found { header, path, file } = found;
         let length = file.length().map_err(|error| Fatal::new("measure", &path, &error))?;
-        let own_mark = self.facts.sync_mark.filter(|mark| mark.segment == header.number);
-        let own_truncation = self.facts.truncation.filter(|truncation| truncation.segment == header.number);
+        let own_mark = self.metadata.sync_mark.filter(|mark| mark.segment == header.number);
+        let own_truncation =
+            self.metadata.truncation.filter(|truncation| truncation.segment == header.number);
         let marked_byte =
             own_mark.map_or(0, |mark| mark.byte).max(own_truncation.map_or(0, |truncation| truncation.byte));
         let marked_byte = if planted(Bug::DamageCut) { 0 } else { marked_byte };
@@ -274,7 +276,7 @@ impl Recovery<'_> {
     /// end is then recorded and any frames after it were removed deliberately.
     fn torn_tail(&self, newest: &Segment) -> Option<TornTail> {
         let is_truncated =
-            self.facts.truncation.is_some_and(|truncation| truncation.segment == newest.header.number);
+            self.metadata.truncation.is_some_and(|truncation| truncation.segment == newest.header.number);
         (!self.closed && !is_truncated).then(|| TornTail::behind(newest))
     }
 }

@@ -8,7 +8,7 @@ pub struct StoreOptions {
     pub pool_segments_max: usize,
     /// The memory budget for cached frames. Unflushed frames stay in memory even if they exceed it.
     pub cache_bytes: u64,
-    /// The amount of queued and in-flight data at which `Log::when_room` starts to wait.
+    /// The amount of queued and in-flight data at which `Log::on_capacity` starts to wait.
     pub queue_bytes_max: u64,
     /// The memory budget for the secondary indexes of unsealed segments. Lookups scan the segments that do not fit
     /// until they are sealed.

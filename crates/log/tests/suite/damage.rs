@@ -173,12 +173,12 @@ fn torn_tail_is_read_only_on_demand_and_before_the_first_append() {
     let (_store, log) = open(&crashed).expect("recovery does not read that range");
     assert!(matches!(log.was_tail_torn(), Err(ReadError::Io { .. })));
 
-    let [asked, not_asked] = readable;
-    let (_store, log) = open(&asked).expect("open");
+    let [checked_first, unchecked] = readable;
+    let (_store, log) = open(&checked_first).expect("open");
     assert!(log.was_tail_torn().expect("readable"));
     append_range(&log, 26..27, 3, 80);
     assert!(log.was_tail_torn().expect("readable"), "the result is cached");
-    let (_store, log) = open(&not_asked).expect("open");
+    let (_store, log) = open(&unchecked).expect("open");
     append_range(&log, 26..27, 3, 80);
     assert!(!log.was_tail_torn().expect("readable"), "the first check came after an append");
 }

@@ -136,16 +136,16 @@ fn run_steps(fs: &MemoryFileSystem, (store, log): (Store, Log), clean: bool) -> 
 
 #[test]
 fn falsely_successful_sync_never_causes_silent_data_loss() {
-    let honest = MemoryFileSystem::default();
-    let opened = open(&honest).expect("open");
-    let first = honest.syncs();
-    run_steps(&honest, opened, true);
+    let baseline = MemoryFileSystem::default();
+    let opened = open(&baseline).expect("open");
+    let first = baseline.syncs();
+    run_steps(&baseline, opened, true);
     let (mut reported, mut harmless) = (0, 0);
     // The number of preallocation syncs varies between runs, so test a few more syncs than were counted.
-    for passing in 0..honest.syncs() - first + 4 {
+    for passing in 0..baseline.syncs() - first + 4 {
         let fs = MemoryFileSystem::default();
         let opened = open(&fs).expect("open");
-        fs.lie_at_sync(passing);
+        fs.drop_sync(passing);
         let model = run_steps(&fs, opened, true);
         match open(&fs.crashed(|_| Keep::Nothing)) {
             Ok((_store, log)) => {

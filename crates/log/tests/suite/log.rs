@@ -139,7 +139,7 @@ fn a_truncation_is_effective_before_it_is_durable() {
     let (release, wait_release) = mpsc::sync_channel::<()>(1);
     let hold = move |_: Result<(), _>| {
         entered.send(()).expect("the test is still waiting");
-        wait_release.recv().expect("the test releases");
+        wait_release.recv().expect("the test releases the callback");
     };
     log.save_vote(vec![1], Box::new(hold));
     wait_entered.recv().expect("the flusher entered the callback");

@@ -94,12 +94,12 @@ fn repair(fs: &MemoryFileSystem, context: &str) {
 
 fn quarantined(fs: &MemoryFileSystem) -> Vec<Vec<u8>> {
     let paths = fs.paths().into_iter().filter(|path| path.starts_with("/data/quarantine"));
-    paths.map(|path| fs.content(&path).expect("it exists")).collect()
+    paths.map(|path| fs.content(&path).expect("the file exists")).collect()
 }
 
 /// Zeroes a range of a file.
 fn blank(fs: &MemoryFileSystem, path: &Path, range: Range<usize>) {
-    let content = fs.content(path).expect("it exists");
+    let content = fs.content(path).expect("the file exists");
     for at in range {
         fs.flip(path, at as u64, content[at]);
     }
@@ -110,12 +110,12 @@ fn flipped_byte_loses_only_affected_frames_and_preserves_offsets() {
     for clean in [true, false] {
         let (fs, frames) = written(clean);
         for path in segments(&fs) {
-            let content = fs.content(&path).expect("it exists");
+            let content = fs.content(&path).expect("the file exists");
             for at in (0..content.len() as u64).step_by(11) {
                 let context = format!("clean {clean}, {} flipped at {at}", path.display());
                 let damaged = copy(&fs);
                 damaged.flip(&path, at, 0x10);
-                let before = damaged.content(&path).expect("it exists");
+                let before = damaged.content(&path).expect("the file exists");
                 let inspected = match inspect(&damaged) {
                     Ok(lost) => lost,
                     // A flipped version field can look like a newer format, which is left untouched.
@@ -123,7 +123,7 @@ fn flipped_byte_loses_only_affected_frames_and_preserves_offsets() {
                     Err(error) => panic!("{context}: {error}"),
                 };
                 assert_eq!(
-                    damaged.content(&path).expect("it exists"),
+                    damaged.content(&path).expect("the file exists"),
                     before,
                     "{context}: the inspection modified the file"
                 );
@@ -166,9 +166,10 @@ fn missing_segment_loses_only_its_frames_and_preserves_offsets() {
 #[test]
 fn repair_does_not_modify_an_intact_log() {
     let (fs, frames) = written(false);
-    let before: Vec<_> = segments(&fs).iter().map(|path| fs.content(path).expect("it exists")).collect();
+    let before: Vec<_> =
+        segments(&fs).iter().map(|path| fs.content(path).expect("the file exists")).collect();
     assert_eq!(repair_log(&fs).expect("repair"), []);
-    let after: Vec<_> = segments(&fs).iter().map(|path| fs.content(path).expect("it exists")).collect();
+    let after: Vec<_> = segments(&fs).iter().map(|path| fs.content(path).expect("the file exists")).collect();
     assert_eq!(before, after);
     assert_eq!(assert_patched(&fs, &frames, "nothing was lost"), 0);
 }
@@ -309,9 +310,9 @@ fn blank_header_before_a_preallocated_segment_is_corruption() {
     store.close();
     drop((store, log));
     let [_, newest, ahead] = &segments(&fs)[..] else { panic!("{:?}", segments(&fs)) };
-    assert!(fs.content(ahead).expect("it exists").iter().all(|byte| *byte == 0));
+    assert!(fs.content(ahead).expect("the file exists").iter().all(|byte| *byte == 0));
     blank(&fs, newest, 0..512);
-    let before = fs.content(newest).expect("it exists");
+    let before = fs.content(newest).expect("the file exists");
     repair(&fs, "a blank header");
     assert_eq!(quarantined(&fs).iter().filter(|kept| **kept == before).count(), 1);
     let (_store, log) = open(&fs).expect("open");
@@ -353,7 +354,7 @@ fn unreadable_pages_lose_only_their_frames_and_preserve_offsets() {
         let damaged = copy(&fs);
         damaged.fail_reads(path, page * PAGE..page * PAGE + 1);
         let damaged = copy(&damaged);
-        let before = damaged.content(path).expect("it exists");
+        let before = damaged.content(path).expect("the file exists");
         let start = damaged.operations();
         let lost = inspect(&damaged).unwrap_or_else(|error| panic!("{context}: {error}"));
         assert!(lost.iter().all(|lost| lost.cause.contains("read")), "{context}: {lost:?}");
@@ -408,14 +409,14 @@ fn repair_does_not_revive_stale_frames_from_an_earlier_run() {
     store.close();
     drop((store, log));
     let path = segments(&fs).pop().expect("there is a segment");
-    let before = fs.content(&path).expect("it exists");
+    let before = fs.content(&path).expect("the file exists");
     for sealed in [false, true] {
         let fs = fs.after(crash).crashed(|_| Keep::All);
         let (store, log) = open_large(&fs);
         append_range(&log, 2..5, 2, 20);
         drop((store, log));
         let stale = 512 + 4 * FRAME;
-        assert!(fs.content(&path).expect("it exists").len() < stale);
+        assert!(fs.content(&path).expect("the file exists").len() < stale);
         let file = fs.open(&path).expect("open");
         file.write_all_at(&before[stale..stale + FRAME], stale as u64).expect("write");
         file.sync().expect("sync");

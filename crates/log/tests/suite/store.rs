@@ -128,7 +128,7 @@ fn a_log_belongs_to_one_replica() {
     assert!(matches!(store.open_log(LOG, 8, roll()), Err(OpenError::OtherReplica { recorded: REPLICA, .. })));
     drop((store, log));
     let store = open_store(&fs).expect("reopen");
-    assert!(matches!(store.open_log(LOG, 8, roll()), Err(OpenError::OtherReplica { asked: 8, .. })));
+    assert!(matches!(store.open_log(LOG, 8, roll()), Err(OpenError::OtherReplica { requested: 8, .. })));
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn capacity_callback_fires_below_the_queue_limit_without_blocking() {
     log.append(vec![frame(2, 1, 600)], Box::new(|result| result.expect("append")));
     let (sender, capacity) = mpsc::sync_channel(2);
     let notify = sender.clone();
-    log.when_room(Box::new(move || notify.send("capacity").expect("the test is still waiting")));
+    log.on_capacity(Box::new(move || notify.send("capacity").expect("the test is still waiting")));
     assert!(capacity.try_recv().is_err(), "the queue is over its limit");
     resume.send(()).expect("the callback waits");
     assert_eq!(capacity.recv(), Ok("capacity"));
@@ -256,7 +256,7 @@ fn capacity_callback_fires_below_the_queue_limit_without_blocking() {
             vec![frame(3, 1, 600)],
             Box::new(move |_| {
                 // The queue is still over its limit here, and the flusher must not deadlock by waiting for itself.
-                again.when_room(Box::new(move || notify.send("later").expect("the test is still waiting")));
+                again.on_capacity(Box::new(move || notify.send("later").expect("the test is still waiting")));
                 again.append(vec![frame(4, 1, 600)], done);
             }),
         );
@@ -272,7 +272,7 @@ fn closing_the_store_wakes_callers_waiting_for_capacity() {
     let store = open_with(&fs, StoreOptions { queue_bytes_max: 0, ..options() }).expect("open");
     let log = store.open_log(LOG, REPLICA, roll()).expect("log");
     let (sender, capacity) = mpsc::sync_channel(1);
-    log.when_room(Box::new(move || sender.send(()).expect("the test is still waiting")));
+    log.on_capacity(Box::new(move || sender.send(()).expect("the test is still waiting")));
     assert!(capacity.try_recv().is_err());
     store.close();
     assert_eq!(capacity.recv(), Ok(()));

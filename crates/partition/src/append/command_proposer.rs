@@ -61,7 +61,7 @@ impl CommandProposer {
         let sent = self.group.forward(leader, message::encode_command(command)).await.map_err(not_leader)?;
         let outcome = match timeout(FORWARDED_TIMEOUT, sent.received()).await {
             Ok(Ok(body)) => message::decode_command_outcome(partition, &body),
-            Ok(Err(PeerError::Refused { .. })) => Err(CommandError::NotLeader { partition }),
+            Ok(Err(PeerError::Rejected { .. })) => Err(CommandError::NotLeader { partition }),
             Ok(Err(_)) | Err(_) => Err(CommandError::Unknown),
         };
         outcome?;

@@ -35,9 +35,9 @@ pub(crate) struct AppendCompletion {
 
 impl PendingAppend {
     pub(crate) fn new(partition: PartitionId, order: Option<OrderToken>) -> (AppendCompletion, Self) {
-        let (answer, outcome) = oneshot::channel();
+        let (sender, outcome) = oneshot::channel();
         (
-            AppendCompletion { partition, is_unknown: false, order, outcome: answer },
+            AppendCompletion { partition, is_unknown: false, order, outcome: sender },
             Self { partition, outcome },
         )
     }
@@ -73,14 +73,14 @@ impl AppendCompletion {
     }
 
     /// Returns true if an earlier append in the same sequence failed.
-    pub(crate) fn is_void(&self) -> bool {
-        self.order.as_ref().is_some_and(OrderToken::is_void)
+    pub(crate) fn is_invalidated(&self) -> bool {
+        self.order.as_ref().is_some_and(OrderToken::is_invalidated)
     }
 
     /// Sends the result to the producer. A retryable failure invalidates the sequence, so that later appends cannot
     /// overtake the retry.
     pub(crate) fn complete(self, outcome: Result<Appended, AppendError>) {
-        let Self { partition, is_unknown, order, outcome: answer } = self;
+        let Self { partition, is_unknown, order, outcome: sender } = self;
         let outcome = match outcome {
             // A stopped or damaged replica rejects appends without checking whether they are already in the log.
             Err(_) if is_unknown => Err(AppendError::Unknown { partition }),
@@ -89,12 +89,12 @@ impl AppendCompletion {
         if outcome.as_ref().is_err_and(AppendError::is_retryable)
             && let Some(order) = &order
         {
-            order.void();
+            order.invalidate();
         }
         // Release the token first, so that the producer can use a different path for its next append.
         drop(order);
         // The producer may have dropped its `PendingAppend`.
-        drop(answer.send(outcome));
+        drop(sender.send(outcome));
     }
 }
 
@@ -105,15 +105,15 @@ mod tests {
     #[test]
     fn possibly_committed_append_is_never_reported_as_rejected() {
         let partition = PartitionId::events(0);
-        for refusal in [
+        for rejection in [
             AppendError::NotLeader { partition, leader: None },
             AppendError::Stopped { partition },
             AppendError::Damaged { partition, offsets: Offset(0)..Offset(0) },
         ] {
             let (mut completion, pending) = PendingAppend::new(partition, None);
             completion.mark_unknown();
-            completion.complete(Err(refusal.clone()));
-            assert!(matches!(pending.outcome(), Err(AppendError::Unknown { .. })), "{refusal}");
+            completion.complete(Err(rejection.clone()));
+            assert!(matches!(pending.outcome(), Err(AppendError::Unknown { .. })), "{rejection}");
         }
     }
 }

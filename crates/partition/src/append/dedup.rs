@@ -35,7 +35,7 @@ const TABLES: usize = 64;
 /// Memory per id: a 24-byte record, plus 8-byte slots in a table that is at least half full.
 const IDENTITY_BYTES: u64 = 40;
 const SECTION_BYTES: u64 = 64;
-/// Placeholder for an account with no sections in the window. Real account numbers never get this high.
+/// Sentinel for an account with no sections in the window. Real account numbers never get this high.
 const NO_NUMBER: u32 = u32::MAX;
 /// Tables store the low 32 bits of an offset, which are unique among this many consecutive events.
 const IDENTITIES_MAX: u64 = 1 << 31;

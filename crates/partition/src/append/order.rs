@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 #[derive(Debug, Default)]
 pub struct AppendOrder {
     /// An append was rejected before it was queued. Appends queued earlier are unaffected.
-    refused: bool,
+    rejected: bool,
     /// The path taken by the appends in flight.
     path: AppendPath,
     state: Arc<OrderState>,
@@ -34,7 +34,7 @@ pub(crate) enum AppendPath {
 /// State shared by all appends since the sequence was last reopened. Invalidated when one of them fails.
 #[derive(Debug, Default)]
 struct OrderState {
-    is_void: AtomicBool,
+    is_invalidated: AtomicBool,
     in_flight: AtomicUsize,
     forwarded: Mutex<ForwardedOrder>,
 }
@@ -56,19 +56,19 @@ impl AppendOrder {
     /// Returns false if the next append is certain to be rejected.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        !self.refused && !self.state.is_void()
+        !self.rejected && !self.state.is_invalidated()
     }
 
     /// Reopens the sequence for new appends. The failed append and those queued after it are still rejected.
     pub fn reopen(&mut self) {
-        self.refused = false;
-        if self.state.is_void() {
+        self.rejected = false;
+        if self.state.is_invalidated() {
             self.state = Arc::default();
         }
     }
 
-    pub(crate) fn refuse(&mut self) {
-        self.refused = true;
+    pub(crate) fn reject(&mut self) {
+        self.rejected = true;
     }
 
     pub(crate) fn token(&self) -> OrderToken {
@@ -87,19 +87,19 @@ impl AppendOrder {
 }
 
 impl OrderState {
-    fn is_void(&self) -> bool {
+    fn is_invalidated(&self) -> bool {
         // Relaxed is sufficient, because only the writer sets the flag and makes binding decisions based on it.
-        self.is_void.load(Ordering::Relaxed)
+        self.is_invalidated.load(Ordering::Relaxed)
     }
 }
 
 impl OrderToken {
-    pub(crate) fn is_void(&self) -> bool {
-        self.0.is_void()
+    pub(crate) fn is_invalidated(&self) -> bool {
+        self.0.is_invalidated()
     }
 
-    pub(crate) fn void(&self) {
-        self.0.is_void.store(true, Ordering::Relaxed);
+    pub(crate) fn invalidate(&self) {
+        self.0.is_invalidated.store(true, Ordering::Relaxed);
     }
 
     /// Returns this append's position for forwarding. If no other append is in flight, starts a new sequence numbered

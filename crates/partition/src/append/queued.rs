@@ -35,7 +35,7 @@ impl WaitingAppend {
 }
 
 /// Fails every request with `error`.
-pub(crate) fn refuse(requests: Vec<Request>, error: &AppendError) {
+pub(crate) fn reject(requests: Vec<Request>, error: &AppendError) {
     for request in requests {
         request.completion.complete(Err(error.clone()));
     }

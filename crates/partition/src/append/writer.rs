@@ -35,7 +35,7 @@ use crate::{
         clock::AppendClock,
         dedup::{CommittedEvent, HashSeed, InflightIds},
         disk_condition::{DiskCondition, LeaderDisk},
-        queued::{Request, WaitingAppend, refuse, role_error},
+        queued::{Request, WaitingAppend, reject, role_error},
         quota::{AccountBytes, Quotas},
     },
     format::entry::{self, BuiltEntry, EntryBuilder},
@@ -178,7 +178,7 @@ impl Writer {
             self.disk.start_leadership_transfer(&self.parts.group, &self.parts.tasks);
         }
         if condition == DiskCondition::Full {
-            return refuse(requests, &AppendError::DiskFull { partition: self.parts.id });
+            return reject(requests, &AppendError::DiskFull { partition: self.parts.id });
         }
         if self.inflight.is_empty() {
             // The role becomes `Leader` only after all entries from earlier terms are applied, so the high watermark is
@@ -194,13 +194,13 @@ impl Writer {
             // The term ended after `can_propose`. Offsets predicted from the in-flight entries are not valid in the new
             // term.
             let error = AppendError::NotLeader { partition: self.parts.id, leader: None };
-            return refuse(requests, &error);
+            return reject(requests, &error);
         }
         let mut entry = EntryBuilder::default();
         let mut acks = Vec::with_capacity(requests.len());
         for request in requests {
             // Check now rather than at enqueue time, because an earlier batch in the sequence may have failed since.
-            if request.completion.is_void() {
+            if request.completion.is_invalidated() {
                 request.completion.complete(Err(AppendError::EarlierFailed { partition: self.parts.id }));
             } else {
                 acks.extend(self.plan_ack(request, &mut entry));
@@ -220,11 +220,11 @@ impl Writer {
     fn pass_on(&self, requests: Vec<Request>, role: Role) {
         let error = role_error(self.parts.id, role);
         if role == Role::Failed {
-            return refuse(requests, &error);
+            return reject(requests, &error);
         }
         for request in requests {
-            if let Err(refused) = self.parts.forwarder.try_send(WaitingAppend::new(request)) {
-                refused.into_inner().request.completion.complete(Err(error.clone()));
+            if let Err(rejected) = self.parts.forwarder.try_send(WaitingAppend::new(request)) {
+                rejected.into_inner().request.completion.complete(Err(error.clone()));
             }
         }
     }
@@ -398,7 +398,7 @@ impl Writer {
             Err(error) => Err(self.apply_error(&error)),
         };
         match &result {
-            // Placeholders always resolve at their predicted base, even if an earlier entry failed.
+            // Entries without events always resolve at their predicted base, even if an earlier entry failed.
             Ok(base) if !self.offsets_unknown && *base != entry.base => {
                 tracing::error!(
                     %partition, expected = %entry.base, applied = %base,

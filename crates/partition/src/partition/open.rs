@@ -52,7 +52,7 @@ pub struct PartitionReplica {
     ///
     /// A replica with a non-empty log takes its membership from the log instead. An empty list means that the replica
     /// joins an existing group and waits for the leader to add it.
-    pub founders: Vec<Member>,
+    pub initial_members: Vec<Member>,
 }
 
 impl PartitionReplica {
@@ -60,7 +60,7 @@ impl PartitionReplica {
     #[must_use]
     pub fn alone(partition: PartitionId, replica: ReplicaId, host: &Host) -> Self {
         let node = host.store().identity().node;
-        Self { partition, replica, founders: vec![Member { replica, node, address: String::new() }] }
+        Self { partition, replica, initial_members: vec![Member { replica, node, address: String::new() }] }
     }
 }
 
@@ -110,7 +110,7 @@ impl Partition {
             hash_seed,
         });
         let (positions, attachment_changes) = (machine.watch_positions(), machine.watch_attachment_changes());
-        let has_others = replica.founders.len() != 1;
+        let has_others = replica.initial_members.len() != 1;
         let group = match open_group(replica, host, &options, machine).await {
             Ok(group) => group,
             Err(Failure::Damaged(damage)) => return Ok(Self::unavailable(id, store, damage, has_others)),
@@ -275,8 +275,8 @@ async fn open_group(
     options: &PartitionOptions,
     machine: Machine,
 ) -> Result<Group<Machine>, Failure> {
-    let PartitionReplica { partition: id, replica, founders } = replica;
-    if founders.is_empty() {
+    let PartitionReplica { partition: id, replica, initial_members } = replica;
+    if initial_members.is_empty() {
         let store = host.store().clone();
         // The damaged log of the replica being replaced may still be open.
         let (on_released, released) = oneshot::channel();
@@ -301,10 +301,10 @@ async fn open_group(
     let group_id = GroupId::Partition(id);
     let group = Group::open(host, group_id, replica, log, machine, group_options).await;
     let group = group.map_err(|error| Failure::of_group(id, error))?;
-    if is_new && !founders.is_empty() {
-        wait_for_preferred_leader(&group, id, &founders).await;
+    if is_new && !initial_members.is_empty() {
+        wait_for_preferred_leader(&group, id, &initial_members).await;
         // All initial members write the same membership, so they form one group whichever initializes first.
-        let initialized = group.initialize(founders).await;
+        let initialized = group.initialize(initial_members).await;
         initialized.map_err(|error| {
             let reason = format!("bootstrap the group with its initial members: {error}");
             Failure::of_group(id, fanfare_raft::OpenError::Group { group: group_id, reason })
@@ -315,8 +315,8 @@ async fn open_group(
 
 /// Spreads initial leadership round-robin across a stream's partitions. Every member except the preferred leader waits
 /// briefly before it initializes the group.
-async fn wait_for_preferred_leader(group: &Group<Machine>, id: PartitionId, founders: &[Member]) {
-    let first = founders[usize::from(id.index) % founders.len()].replica;
+async fn wait_for_preferred_leader(group: &Group<Machine>, id: PartitionId, initial_members: &[Member]) {
+    let first = initial_members[usize::from(id.index) % initial_members.len()].replica;
     if first != group.replica() {
         let mut role = group.role();
         let led = role.wait_for(|role| matches!(role, Role::Follower { .. }));

@@ -33,7 +33,7 @@ impl Partition {
             return self.redrive(id).ok_or(CommandError::Unknown);
         }
         match self.command(None, &command).await? {
-            Reply::Redrive(result) => result.map_err(CommandError::Refused),
+            Reply::Redrive(result) => result.map_err(CommandError::Rejected),
             other => unreachable_reply(&other),
         }
     }
@@ -44,7 +44,7 @@ impl Partition {
     /// If `term` has ended, the redrive is no longer running, or the counts are inconsistent.
     pub async fn advance_redrive(&self, term: u64, progress: RedriveProgress) -> Result<(), CommandError> {
         match self.command(Some(term), &Command::Redrive(RedriveCommand::Advance { term, progress })).await? {
-            Reply::RedriveAdvanced(result) => result.map_err(CommandError::Refused),
+            Reply::RedriveAdvanced(result) => result.map_err(CommandError::Rejected),
             other => unreachable_reply(&other),
         }
     }

@@ -136,7 +136,12 @@ impl Node {
     }
 
     async fn append(&self, batch: RecordBatch) -> Appended {
-        self.partition.append(batch).expect("it is queued").committed().await.expect("it is committed")
+        self.partition
+            .append(batch)
+            .expect("the append is queued")
+            .committed()
+            .await
+            .expect("the append is committed")
     }
 
     /// Returns the applied positions, which watchers receive slightly later.
@@ -161,7 +166,8 @@ impl Node {
         let accounts = account.map_or(AccountFilter::All, |account| AccountFilter::One(account_id(account)));
         let (mut next, mut events) = (Offset(from), Vec::new());
         loop {
-            let chunk = self.partition.read(next, accounts.clone(), bytes_max).await.expect("it is readable");
+            let chunk =
+                self.partition.read(next, accounts.clone(), bytes_max).await.expect("the log is readable");
             assert!(chunk.next >= next);
             if chunk.batches.is_empty() {
                 assert_eq!(chunk.next, self.positions().high_watermark.max(next));

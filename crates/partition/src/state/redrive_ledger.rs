@@ -318,8 +318,8 @@ mod tests {
                     Step::Start { number, purges } => {
                         let kind = if purges { RedriveKind::Purge } else { RedriveKind::Deliver };
                         let (from, end) = (Offset(log_start), Offset(END));
-                        let refused = redrives.start(start(number, kind), Timestamp(1), from, end).is_err();
-                        prop_assert!(!refused || redrives == before);
+                        let rejected = redrives.start(start(number, kind), Timestamp(1), from, end).is_err();
+                        prop_assert!(!rejected || redrives == before);
                     }
                     Step::Advance { number, moved, withdrawn, stayed } => {
                         let id = RedriveId::from_bytes([number; 16]);

@@ -131,7 +131,7 @@ impl Bench {
         let before = self.state.checkpoint();
         match self.apply(&Command::Advance { term: TERM, advance }) {
             Reply::Advanced(Ok(())) => Ok(()),
-            Reply::Advanced(refused) => {
+            Reply::Advanced(rejected) => {
                 let time = self.state.derived.last_time;
                 let mut unchanged = PartitionState::restored(&before, Stream::Events).unwrap();
                 unchanged.derived.last_time = time;
@@ -140,7 +140,7 @@ impl Bench {
                     unchanged.checkpoint(),
                     "a rejected advance changed the state"
                 );
-                refused
+                rejected
             }
             other => panic!("{other:?}"),
         }
@@ -234,8 +234,8 @@ fn repeated_attach_repoints_changes_filter_or_is_rejected() {
     let changed = bench.attach(1, 2, 6, Start::Earliest).unwrap();
     assert_eq!((changed.from, filters(&changed)), (Offset(0), vec![(0, 5, "5"), (3, 6, "6")]));
     assert_eq!(kept(&bench), record(3, &[1, 2], &[]));
-    let anew = bench.attach(1, 3, 6, Start::Next).unwrap();
-    assert_eq!((anew.from, filters(&anew)), (Offset(3), vec![(3, 6, "6")]));
+    let reattached = bench.attach(1, 3, 6, Start::Next).unwrap();
+    assert_eq!((reattached.from, filters(&reattached)), (Offset(3), vec![(3, 6, "6")]));
     let outcomes = vec![(Outcome::Delivered, 1), (Outcome::Cancelled(Reason::Repointed), 2)];
     assert_eq!(bench.counters(1), (3, 0, outcomes));
     assert_eq!(kept(&bench), None);

@@ -95,16 +95,16 @@ impl Replica {
         let Role::Leader { .. } = *self.role.borrow() else { return Vec::new() };
         let (metrics, now) = (self.raft.metrics(), InstantOf::<Types>::now());
         let metrics = metrics.borrow_watched();
-        let answers = |replica: u64| {
-            let answered = metrics.heartbeat.as_ref().and_then(|answered| *answered.get(&replica)?);
-            answered.is_some_and(|sent| now < sent.into_inner() + ACK_AGE_MAX)
+        let is_responsive = |replica: u64| {
+            let last_acked = metrics.heartbeat.as_ref().and_then(|last_acked| *last_acked.get(&replica)?);
+            last_acked.is_some_and(|sent| now < sent.into_inner() + ACK_AGE_MAX)
         };
         let has = |replica: u64| {
             let matched = metrics.replication.as_ref().and_then(|matched| *matched.get(&replica)?);
             matched.map_or(0, |matched| matched.index)
         };
         let others = metrics.membership_config.membership().voter_ids();
-        let others = others.filter(|replica| *replica != self.identity.replica.0 && answers(*replica));
+        let others = others.filter(|replica| *replica != self.identity.replica.0 && is_responsive(*replica));
         others.map(|replica| (ReplicaId(replica), has(replica))).collect()
     }
 }

@@ -30,7 +30,7 @@ const SAFE_PERCENT: u32 = 80;
 pub struct LeaderLease {
     metrics: WatchReceiverOf<Types, RaftDataMetrics<Types>>,
     is_sole_voter: Arc<AtomicBool>,
-    refusals: LeaseRejections,
+    rejections: LeaseRejections,
     duration: Duration,
 }
 
@@ -59,8 +59,8 @@ impl LeaderLease {
     pub(crate) fn new(raft: &openraft::Raft<Types, Adapter>, granted: Duration) -> Self {
         let percent = if planted(Bug::LeaseIgnored) { 20 * SAFE_PERCENT } else { SAFE_PERCENT };
         let duration = granted * percent / 100;
-        let (is_sole_voter, refusals) = (Arc::default(), LeaseRejections::default());
-        Self { metrics: raft.data_metrics(), is_sole_voter, refusals, duration }
+        let (is_sole_voter, rejections) = (Arc::default(), LeaseRejections::default());
+        Self { metrics: raft.data_metrics(), is_sole_voter, rejections, duration }
     }
 
     /// Returns true if this replica is the leader and may act now. Check this immediately before each action.
@@ -85,12 +85,12 @@ impl LeaderLease {
 
     /// Returns the number of proposals rejected because the lease had expired while no other leader was known.
     #[must_use]
-    pub fn refusals(&self) -> u64 {
-        self.refusals.0.load(Ordering::Relaxed)
+    pub fn rejections(&self) -> u64 {
+        self.rejections.0.load(Ordering::Relaxed)
     }
 
     pub(crate) fn counter(&self) -> &LeaseRejections {
-        &self.refusals
+        &self.rejections
     }
 
     pub(crate) fn set_sole_voter(&self, is_sole_voter: bool) {
@@ -102,7 +102,7 @@ impl LeaderLease {
         if self.is_sole_voter.load(Ordering::Acquire) {
             return LeaseEnd::Unlimited;
         }
-        let answered = self.metrics.borrow_watched().last_quorum_acked;
-        answered.map_or(LeaseEnd::Never, |sent| LeaseEnd::At(sent.into_inner() + self.duration))
+        let last_acked = self.metrics.borrow_watched().last_quorum_acked;
+        last_acked.map_or(LeaseEnd::Never, |sent| LeaseEnd::At(sent.into_inner() + self.duration))
     }
 }

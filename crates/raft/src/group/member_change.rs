@@ -93,7 +93,7 @@ impl Replica {
         }
         // Without a timeout, a leader that has just lost its quorum would wait indefinitely.
         let taken = timeout(STEP_TIMEOUT, self.take(step, wanted)).await;
-        if let Ok(Err(error @ MembershipError::Refused { .. })) = taken {
+        if let Ok(Err(error @ MembershipError::Rejected { .. })) = taken {
             let Identity { group, replica } = self.identity;
             tracing::debug!(%group, %replica, %error, "membership change was rejected; will retry");
         }

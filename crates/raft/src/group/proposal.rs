@@ -20,7 +20,7 @@ use crate::{
 pub struct PendingProposal<R> {
     pub(crate) result: oneshot::Receiver<ClientWriteResult<Types>>,
     pub(crate) replica: ReplicaId,
-    pub(crate) refusals: LeaseRejections,
+    pub(crate) rejections: LeaseRejections,
     pub(crate) reply: PhantomData<fn() -> R>,
 }
 
@@ -40,7 +40,7 @@ impl<R: Any> PendingProposal<R> {
         let response = match self.result.await {
             // The engine stopped and dropped the responder, so the proposal may have reached the log.
             Err(_) => return Err(ProposeError::Unknown),
-            Ok(Err(refusal)) => return Err(write_error(&refusal, self.replica, &self.refusals)),
+            Ok(Err(rejection)) => return Err(write_error(&rejection, self.replica, &self.rejections)),
             Ok(Ok(response)) => response,
         };
         let reply = response.data.reply.expect("an applied proposal has a reply");
@@ -53,16 +53,16 @@ impl<R: Any> PendingProposal<R> {
 }
 
 pub(crate) fn write_error(
-    refusal: &ClientWriteError<Types>,
+    rejection: &ClientWriteError<Types>,
     replica: ReplicaId,
-    refusals: &LeaseRejections,
+    rejections: &LeaseRejections,
 ) -> ProposeError {
-    match refusal {
+    match rejection {
         ClientWriteError::ForwardToLeader(ForwardToLeader { leader_id, reason, .. }) => {
             match (leader_id, reason) {
                 (Some(leader), ForwardReason::NotLeader) if *leader == replica.0 => ProposeError::TermEnded,
                 (_, ForwardReason::LeaseExpired) => {
-                    refusals.count();
+                    rejections.count();
                     ProposeError::NotLeader { leader: None }
                 }
                 (leader, _) => ProposeError::NotLeader { leader: leader.map(ReplicaId) },

@@ -56,7 +56,7 @@ impl Leadership {
 pub(crate) struct ReadIndexRounds {
     begun: AtomicU64,
     /// The last round that received a read index and applied entries up to it.
-    answered: Mutex<u64>,
+    completed_round: Mutex<u64>,
 }
 
 impl ReadIndexRounds {
@@ -67,18 +67,18 @@ impl ReadIndexRounds {
         leader: &Peer,
     ) -> Result<(), PeerError> {
         let needed = self.begun.load(Ordering::Acquire) + 1;
-        let mut answered = self.answered.lock().await;
-        if *answered >= needed {
+        let mut completed_round = self.completed_round.lock().await;
+        if *completed_round >= needed {
             return Ok(());
         }
         let round = self.begun.fetch_add(1, Ordering::AcqRel) + 1;
-        let answer = leader.call(TrafficClass::Control, rpc::encode_read_index(), TIMEOUT).await?;
-        let index = rpc::decode_index(answer)
-            .map_err(|malformed| PeerError::Refused { reason: malformed.to_string() })?;
+        let response = leader.call(TrafficClass::Control, rpc::encode_read_index(), TIMEOUT).await?;
+        let index = rpc::decode_index(response)
+            .map_err(|malformed| PeerError::Rejected { reason: malformed.to_string() })?;
         let index = if planted(Bug::ReadBeforeApplied) { 0 } else { index };
         let applied = raft.wait(Some(TIMEOUT)).applied_index_at_least(Some(index), "read index").await;
         applied.map_err(|_| PeerError::Timeout)?;
-        *answered = round;
+        *completed_round = round;
         Ok(())
     }
 }

@@ -86,28 +86,29 @@ impl Replica {
         options: GroupOptions,
     ) -> Result<Self, OpenError> {
         let Identity { group, replica } = identity;
-        let refused = |reason: String| OpenError::Group { group, reason };
-        let config = engine_config(group, host.timing()).map_err(|e| refused(e.to_string()))?;
+        let open_error = |reason: String| OpenError::Group { group, reason };
+        let config = engine_config(group, host.timing()).map_err(|e| open_error(e.to_string()))?;
         let bounds = log.bounds();
         // Read this before starting the engine, which may save a new vote.
         let has_voted = log.vote().is_some();
         let environment = host.environment().clone();
 
         let applier = recover(host, group, &log, machine).await?;
-        let pace = AppendThrottle { throttle: host.throttle(), engine: Arc::default() };
-        let network = Network { peers: host.peers().clone(), identity, pace: pace.clone() };
+        let append_throttle = AppendThrottle { throttle: host.throttle(), engine: Arc::default() };
+        let network =
+            Network { peers: host.peers().clone(), identity, append_throttle: append_throttle.clone() };
         let failure = applier.failure.clone();
         let storage = LogStorage::new(&applier, environment.clone());
         let failed = |reason: String| match failure.get() {
             Some(failure) => OpenError::unusable(group, failure.clone(), &bounds),
-            None => refused(reason),
+            None => open_error(reason),
         };
         // Replay before starting the engine. Its election writes to the log, which must first be known to be readable.
         let replay = Replay { replica, applier: &applier, storage: &storage, environment: &environment };
         replay.run().await.map_err(|e| failed(e.to_string()))?;
         let raft = openraft::Raft::new(replica.0, config, network, storage, Adapter(applier.clone())).await;
         let raft = raft.map_err(|e| failed(e.to_string()))?;
-        pace.engine.get_or_init(|| raft.server_metrics());
+        append_throttle.engine.get_or_init(|| raft.server_metrics());
 
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
@@ -213,7 +214,7 @@ impl Replica {
         let responder = ProposalResponder { sender, _permit: permit };
         let write = self.raft.write(Application(proposal)).with_leader(leader).responder(responder);
         write.await.map_err(|_| ProposeError::Stopped)?;
-        Ok(PendingProposal { result, replica, refusals: self.lease.counter().clone(), reply: PhantomData })
+        Ok(PendingProposal { result, replica, rejections: self.lease.counter().clone(), reply: PhantomData })
     }
 
     /// Enables elections. A sole voter campaigns immediately. Any other replica first waits until a lease that it may
@@ -256,8 +257,8 @@ impl Replica {
     ) -> Result<(), MembershipError> {
         match result {
             Ok(_) => Ok(()),
-            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(refusal))) => {
-                Err(MembershipError::Refused { reason: refusal.to_string() })
+            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(rejection))) => {
+                Err(MembershipError::Rejected { reason: rejection.to_string() })
             }
             Err(RaftError::APIError(other)) => {
                 Err(write_error(&other, self.identity.replica, self.lease.counter()).into())

@@ -142,7 +142,7 @@ impl RoleTask {
                 "leader lease expired; rejecting proposals until a quorum responds"
             ),
             (Role::LeaseExpired { .. }, Role::Leader { term }) => tracing::info!(
-                %group, %replica, term, refused = self.lease.refusals(),
+                %group, %replica, term, rejected = self.lease.rejections(),
                 "leader lease renewed; accepting proposals again"
             ),
             _ => (),

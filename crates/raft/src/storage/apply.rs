@@ -58,7 +58,7 @@ impl Progress {
         if index >= self.live_from { ApplyMode::Live } else { ApplyMode::Replay }
     }
 
-    fn note(&mut self, applied: Place) {
+    fn note(&mut self, applied: AppliedPosition) {
         self.applied = Some(applied.log_id);
         self.next_offset = applied.end_offset;
         self.memberships.extend(applied.membership);
@@ -70,7 +70,7 @@ impl Progress {
 }
 
 /// The position reached by applying one entry.
-struct Place {
+struct AppliedPosition {
     log_id: LogId,
     end_offset: u64,
     membership: Option<StoredMembership>,
@@ -80,7 +80,7 @@ struct Place {
 #[derive(Default)]
 struct Run {
     steps: Vec<Step>,
-    places: Vec<Place>,
+    positions: Vec<AppliedPosition>,
     responders: Vec<Option<ApplyResponder<Types>>>,
 }
 
@@ -94,7 +94,7 @@ impl Run {
         let membership =
             entry.get_membership().map(|membership| StoredMembership::new(Some(log_id), membership));
         let frame = entry.into_frame().map_err(|error| GroupFailure::Entry { index: log_id.index, error })?;
-        self.places.push(Place { log_id, end_offset: frame.header.end_offset(), membership });
+        self.positions.push(AppliedPosition { log_id, end_offset: frame.header.end_offset(), membership });
         self.steps.push(Step { frame, mode, wants_reply: responder.is_some(), reply: None });
         self.responders.push(responder);
         Ok(())
@@ -152,13 +152,15 @@ impl Applier {
         }
         // Validate first, because the state machine cannot undo an out-of-order entry.
         run.check_follows(&progress).map_err(|failure| self.fail(failure))?;
-        let Run { mut steps, places, responders } = run;
-        let mut places = places.into_iter();
+        let Run { mut steps, positions, responders } = run;
+        let mut positions = positions.into_iter();
         let mut responders = responders.into_iter();
         let result = self.machine.apply_run(&mut steps, &mut |applied| {
-            for ((step, place), responder) in applied.iter_mut().zip(&mut places).zip(&mut responders) {
+            for ((step, applied_position), responder) in
+                applied.iter_mut().zip(&mut positions).zip(&mut responders)
+            {
                 // Update the progress before replying, so that the proposer observes its entry as applied.
-                progress.note(place);
+                progress.note(applied_position);
                 let Step { frame, mode, .. } = &*step;
                 tracing::trace!(group = self.checkpoints.file(), ?mode, header = ?frame.header, "applied");
                 if let Some(responder) = responder {

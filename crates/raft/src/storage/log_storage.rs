@@ -69,11 +69,11 @@ impl LogStorage {
             return Ok(frames);
         }
         let log = self.log().clone();
-        self.noted(self.environment.run_blocking(move || log.read(from, end, bytes_max)).await)
+        self.record_read_error(self.environment.run_blocking(move || log.read(from, end, bytes_max)).await)
     }
 
     /// Converts a read result, recording any corruption or I/O error as the group's failure.
-    pub(crate) fn noted<T>(&self, read: Result<T, ReadError>) -> io::Result<T> {
+    pub(crate) fn record_read_error<T>(&self, read: Result<T, ReadError>) -> io::Result<T> {
         if let Err(error @ (ReadError::Corrupt { .. } | ReadError::Io { .. })) = &read {
             self.applier.failure.get_or_init(|| GroupFailure::damaged(error));
         }
@@ -164,8 +164,8 @@ impl RaftLogReader<Types> for LogStorage {
             return Ok(Vec::new());
         }
         let log = self.log().clone();
-        let scanned = self.environment.run_blocking(move || outline(&log, from..end)).await;
-        self.noted(scanned)?.into_iter().collect::<Result<_, _>>().map_err(io::Error::other)
+        let scanned = self.environment.run_blocking(move || scan_entries(&log, from..end)).await;
+        self.record_read_error(scanned)?.into_iter().collect::<Result<_, _>>().map_err(io::Error::other)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -235,11 +235,11 @@ impl RaftLogStorage<Types> for LogStorage {
         self.check_offsets(&entries)?;
         let frames = entries.into_iter().map(Entry::into_new_frame).collect();
         let done = move |result: Result<(), Fatal>| callback.io_completed(result.map_err(io::Error::other));
-        let (ready, room) = oneshot::channel();
-        self.log().when_room(Box::new(move || {
+        let (ready, has_capacity) = oneshot::channel();
+        self.log().on_capacity(Box::new(move || {
             let _gone = ready.send(());
         }));
-        room.await.map_err(|_| io::Error::other("the store was closed"))?;
+        has_capacity.await.map_err(|_| io::Error::other("the store was closed"))?;
         self.log().append(frames, Box::new(done));
         Ok(())
     }
@@ -268,7 +268,7 @@ impl RaftLogStorage<Types> for LogStorage {
 }
 
 /// Builds entries from their headers, reading payloads only for membership entries. Blocking.
-fn outline(log: &Log, indexes: Range<u64>) -> Result<Vec<Result<Entry, Malformed>>, ReadError> {
+fn scan_entries(log: &Log, indexes: Range<u64>) -> Result<Vec<Result<Entry, Malformed>>, ReadError> {
     let mut headers = Vec::new();
     log.scan_headers(
         indexes,

@@ -47,7 +47,7 @@ impl MembersRecord {
 
 /// Describes the evidence that the group has had several members, or returns `None` if there is none. `memberships`
 /// comes from the checkpoint. Blocking.
-pub(crate) fn evidence(
+pub(crate) fn evidence_of_peers(
     store: &Store,
     group: GroupId,
     memberships: &[StoredMembership],
@@ -57,16 +57,17 @@ pub(crate) fn evidence(
         return Ok(Some(described(membership)));
     }
     let file = file_name(group);
-    let doubt = |reason: &dyn std::fmt::Display| format!("its record in {file} cannot be read ({reason})");
+    let unreadable =
+        |reason: &dyn std::fmt::Display| format!("its record in {file} cannot be read ({reason})");
     match store.load_file(&file) {
         Ok(None) => Ok(None),
         Ok(Some((_, bytes))) => Ok(Some(match encoding::decode_membership(&bytes) {
             Ok(membership) => described(&membership),
-            Err(malformed) => doubt(&malformed),
+            Err(malformed) => unreadable(&malformed),
         })),
         // The file's existence is sufficient evidence, because only multi-member groups have one.
         Err(error @ (OpenError::Corrupt { .. } | OpenError::Newer { .. } | OpenError::Io(_))) => {
-            Ok(Some(doubt(&error)))
+            Ok(Some(unreadable(&error)))
         }
         Err(other) => Err(other),
     }

@@ -43,7 +43,7 @@ impl Recovery<'_> {
                 self.replay_all(&format!("its checkpoint is damaged ({reason})"))
             }
             StoredCheckpoint::Intact(checkpoint) if checkpoint.installed => {
-                self.finish_install(&checkpoint).await.map_err(|e| self.refused(e.to_string()))?;
+                self.finish_install(&checkpoint).await.map_err(|e| self.open_error(e.to_string()))?;
                 self.restore(checkpoint).await
             }
             StoredCheckpoint::Intact(checkpoint)
@@ -81,7 +81,7 @@ impl Recovery<'_> {
         let applied = position_of(checkpoint.applied);
         if let Some(purged) = self.log.bounds().purged.filter(|purged| purged.index > applied.index) {
             let (applied, purged) = (applied.index, purged.index);
-            return Err(self.unfit(&format!(
+            return Err(self.checkpoint_gap_error(&format!(
                 "the checkpoint is at index {applied}, but the log was purged up to {purged}"
             )));
         }
@@ -111,7 +111,7 @@ impl Recovery<'_> {
     fn replay_all(&self, reason: &str) -> Result<Progress, OpenError> {
         match self.log.bounds().purged {
             None => Ok(Progress::default()),
-            Some(purged) => Err(self.unfit(&format!(
+            Some(purged) => Err(self.checkpoint_gap_error(&format!(
                 "{reason}, and the log was purged up to index {}, so the earlier state is lost",
                 purged.index
             ))),
@@ -119,7 +119,7 @@ impl Recovery<'_> {
     }
 
     /// Returns the error for a checkpoint that does not cover the purged part of the log.
-    fn unfit(&self, reason: &str) -> OpenError {
+    fn checkpoint_gap_error(&self, reason: &str) -> OpenError {
         self.unusable(GroupFailure::damaged(format!("{}: {reason}", self.checkpoints.file())))
     }
 
@@ -137,7 +137,7 @@ impl Recovery<'_> {
         OpenError::unusable(self.group, failure, &self.log.bounds())
     }
 
-    fn refused(&self, reason: String) -> OpenError {
+    fn open_error(&self, reason: String) -> OpenError {
         OpenError::Group { group: self.group, reason }
     }
 }

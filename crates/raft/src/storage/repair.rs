@@ -153,7 +153,7 @@ impl Repair<'_> {
                 (RepairHints::default(), Some(format!("{file} is missing")), Vec::new())
             }
         };
-        let members = members::evidence(self.store, self.group, &memberships);
+        let members = members::evidence_of_peers(self.store, self.group, &memberships);
         let members = members.map_err(|source| self.unreadable(source))?;
         // If the log was never purged, the whole state can be rebuilt from it.
         Ok(Known { hints, state: state.filter(|_| purged.is_some()), members })

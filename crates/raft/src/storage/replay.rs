@@ -54,7 +54,7 @@ impl Replay<'_> {
     async fn is_sole_voter(&self, unapplied: Range<u64>) -> io::Result<bool> {
         let log = self.applier.log.clone();
         let newest = self.environment.run_blocking(move || newest_membership(&log, unapplied)).await;
-        let voters = match self.storage.noted(newest)? {
+        let voters = match self.storage.record_read_error(newest)? {
             None => voters(self.applier.progress.lock().membership().membership()),
             Some(frame) => match Entry::from_frame(frame).map_err(io::Error::other)?.payload {
                 EntryPayload::Membership(membership) => voters(&membership),

@@ -95,8 +95,8 @@ async fn promoted_learner_continues_from_the_same_offsets() {
             ledger.seen.last().is_some_and(|seen| seen.position == applied.position)
         })
         .await;
-    let refused = nodes[at].group.propose(term, add(1, b"x")).await.err();
-    assert_eq!(refused, Some(ProposeError::NotLeader { leader: Some(ReplicaId(4)) }));
+    let rejected = nodes[at].group.propose(term, add(1, b"x")).await.err();
+    assert_eq!(rejected, Some(ProposeError::NotLeader { leader: Some(ReplicaId(4)) }));
 
     leave(&network, learner).await;
     for node in nodes.drain(..) {
@@ -130,7 +130,7 @@ async fn isolated_leader_is_replaced_and_its_uncommitted_proposal_is_not_applied
     })
     .await;
     if let Ok(pending) = lost {
-        let outcome = timeout(DEADLINE, pending.applied()).await.expect("resolves in time");
+        let outcome = timeout(DEADLINE, pending.applied()).await.expect("the proposal timed out");
         assert!(outcome.is_err(), "{outcome:?}");
     }
     assert_eq!(sum(old), sum(new));

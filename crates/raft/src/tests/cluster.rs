@@ -62,7 +62,7 @@ pub(super) async fn leader(nodes: &[Node]) -> (usize, u64) {
             look.tick().await;
         }
     };
-    timeout(DEADLINE, led).await.expect("a leader in time")
+    timeout(DEADLINE, led).await.expect("timed out waiting for a leader")
 }
 
 pub(super) async fn publish(node: &Node, term: u64, entries: u32) {
@@ -70,7 +70,10 @@ pub(super) async fn publish(node: &Node, term: u64, entries: u32) {
     for i in 0..entries {
         last = Some(node.propose(term, add(7, &i.to_le_bytes())).await);
     }
-    timeout(DEADLINE, last.unwrap().applied()).await.expect("applied in time").unwrap();
+    timeout(DEADLINE, last.unwrap().applied())
+        .await
+        .expect("timed out waiting for the entry to be applied")
+        .unwrap();
 }
 
 /// Trims to the leader's `nth` retained entry and waits until the leader has purged it.

@@ -25,7 +25,7 @@ fn of_kind(kind: u8) -> Proposal {
 async fn fails(node: &Node) -> GroupFailure {
     let mut role = node.group.role();
     let failed = role.wait_for(|role| *role == Role::Failed);
-    timeout(DEADLINE, failed).await.expect("fails in time").unwrap();
+    timeout(DEADLINE, failed).await.expect("timed out waiting for the failure").unwrap();
     node.group.failure().expect("the group reports its failure").clone()
 }
 
@@ -37,7 +37,7 @@ async fn an_entry_that_cannot_be_applied_fails_its_group_at_every_start() {
     ] {
         let (node, term) = with_entries_in(Files::in_memory(), 5).await;
         let pending = node.propose(term, of_kind(kind)).await;
-        assert_eq!(pending.applied().await.err(), Some(ProposeError::Unknown), "it is committed");
+        assert_eq!(pending.applied().await.err(), Some(ProposeError::Unknown), "the entry is committed");
         let failure = fails(&node).await;
         let GroupFailure::Entry { index, error } = &failure else { panic!("{failure}") };
         assert!(is_expected(error), "{error}");
@@ -76,7 +76,10 @@ async fn group_failure_does_not_affect_other_groups() {
     fails(&node).await;
     for offset in 0..20 {
         let pending = other.propose(other_term, add(1, b"x")).await.unwrap();
-        let applied = timeout(DEADLINE, pending.applied()).await.expect("applied in time").unwrap();
+        let applied = timeout(DEADLINE, pending.applied())
+            .await
+            .expect("timed out waiting for the entry to be applied")
+            .unwrap();
         assert_eq!(applied.base_offset, offset);
     }
     other.shutdown().await;
@@ -184,7 +187,7 @@ async fn disk_failure_is_not_reported_as_divergence() {
     publish(&nodes[at], term, 20).await;
     let mut role = nodes[follower].group.role();
     let failed = role.wait_for(|role| *role == Role::Failed);
-    timeout(DEADLINE, failed).await.expect("fails in time").unwrap();
+    timeout(DEADLINE, failed).await.expect("timed out waiting for the failure").unwrap();
     let failure = nodes[follower].group.failure();
     assert!(!matches!(failure, Some(GroupFailure::Diverged { .. })), "{failure:?}");
     for node in nodes {

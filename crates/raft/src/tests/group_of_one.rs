@@ -111,10 +111,10 @@ async fn dropped_proposal_is_still_applied() {
 #[tokio::test]
 async fn proposal_for_an_ended_term_is_rejected() {
     let (node, term) = started(Files::in_memory()).await;
-    let refused = node.group.propose(term - 1, add(1, b"late")).await.err();
-    assert_eq!(refused, Some(ProposeError::TermEnded));
-    let refused = node.group.propose(term + 1, add(1, b"early")).await.err();
-    assert_eq!(refused, Some(ProposeError::TermEnded));
+    let rejected = node.group.propose(term - 1, add(1, b"late")).await.err();
+    assert_eq!(rejected, Some(ProposeError::TermEnded));
+    let rejected = node.group.propose(term + 1, add(1, b"early")).await.err();
+    assert_eq!(rejected, Some(ProposeError::TermEnded));
     assert!(node.group.read(|ledger| ledger.seen.is_empty()));
     node.stop().await;
 }
@@ -122,8 +122,8 @@ async fn proposal_for_an_ended_term_is_rejected() {
 #[tokio::test]
 async fn uninitialized_replica_does_not_become_leader() {
     let node = Node::open(Files::in_memory(), 1, Arc::new(NoPeers)).await;
-    let refused = node.group.propose(1, add(1, b"x")).await.err();
-    assert_eq!(refused, Some(ProposeError::NotLeader { leader: None }));
+    let rejected = node.group.propose(1, add(1, b"x")).await.err();
+    assert_eq!(rejected, Some(ProposeError::NotLeader { leader: None }));
     node.stop().await;
 }
 
@@ -189,7 +189,7 @@ async fn failed_sync_stops_the_group_permanently() {
     assert_eq!(outcome, Some(ProposeError::Unknown));
     let mut role = node.group.role();
     let failed = role.wait_for(|role| *role == Role::Failed);
-    timeout(DEADLINE, failed).await.expect("fails in time").unwrap();
+    timeout(DEADLINE, failed).await.expect("timed out waiting for the failure").unwrap();
     assert_eq!(node.group.propose(term, add(1, b"z")).await.err(), Some(ProposeError::Stopped));
     assert_eq!(node.group.read(|ledger| ledger.seen.len()), 1, "what was not synced is not applied");
     node.stop().await;

@@ -17,7 +17,7 @@ use crate::{
 const FAST: Timing = Timing { heartbeat_ms: 150, election_min_ms: 300, election_max_ms: 600 };
 
 /// Timeouts long enough that a busy machine does not trigger an election.
-const CALM: Timing = Timing { heartbeat_ms: 100, election_min_ms: 4000, election_max_ms: 8000 };
+const SLOW_ELECTIONS: Timing = Timing { heartbeat_ms: 100, election_min_ms: 4000, election_max_ms: 8000 };
 
 fn others(of: u64) -> impl Iterator<Item = u64> {
     (1..=3).filter(move |replica| *replica != of)
@@ -30,7 +30,7 @@ async fn becomes(node: &Node, what: &str, wanted: impl Fn(&Role) -> bool) -> Rol
 }
 
 /// Proposes to the current leader until one entry is applied.
-async fn somebody_applies(nodes: &[Node]) {
+async fn wait_for_writable_leader(nodes: &[Node]) {
     let applied = async {
         let mut look = tokio::time::interval(Duration::from_millis(10));
         loop {
@@ -65,11 +65,11 @@ async fn isolated_leader_loses_its_lease_before_another_is_elected() {
     // Every message that a quorum acknowledged was sent before the partition.
     sleep_until(cut + Duration::from_millis(FAST.election_max_ms * 8 / 10)).await;
     assert!(!lease.is_valid(), "the lease outlives 80 % of what voters grant");
-    let expired = becomes(old, "gives its role up", |role| !matches!(role, Role::Leader { .. })).await;
+    let expired = becomes(old, "steps down", |role| !matches!(role, Role::Leader { .. })).await;
     assert_eq!(expired, Role::LeaseExpired { term });
-    let refused = old.group.propose(term, add(1, b"x")).await.err();
-    assert_eq!(refused, Some(ProposeError::NotLeader { leader: None }));
-    assert!(lease.refusals() > 0);
+    let rejected = old.group.propose(term, add(1, b"x")).await.err();
+    assert_eq!(rejected, Some(ProposeError::NotLeader { leader: None }));
+    assert!(lease.rejections() > 0);
 
     let new: Vec<&Node> = nodes.iter().filter(|node| node.replica != old.replica).collect();
     let (first, second) = (new[0].leading(), new[1].leading());
@@ -113,12 +113,12 @@ async fn leader_that_receives_nothing_is_replaced_and_writes_continue() {
     let nodes = three_with(&network, &Default::default(), FAST).await;
     let (at, term) = leader(&nodes).await;
     nodes[at].apply(term, add(1, b"a")).await;
-    let deaf = nodes[at].replica;
-    for other in others(deaf) {
-        network.cut_one_way(other, deaf);
+    let cut_off = nodes[at].replica;
+    for other in others(cut_off) {
+        network.cut_one_way(other, cut_off);
     }
     becomes(&nodes[at], "its lease expires", |role| !matches!(role, Role::Leader { .. })).await;
-    somebody_applies(&nodes).await;
+    wait_for_writable_leader(&nodes).await;
     network.heal();
     becomes(&nodes[at], "has caught up", |role| role.elected_term() != Some(term)).await;
     for node in nodes {
@@ -138,14 +138,14 @@ async fn idle_follower_wakes_only_for_heartbeats() {
         let arrived = network.report(nodes[at].replica, follower.replica).arrived;
         arrived.get(&TrafficClass::Control).copied().unwrap_or(0)
     };
-    let hears = async |count| {
+    let wait_for_heartbeats = async |count| {
         let received = heartbeats();
         timeout(DEADLINE, eventually(|| heartbeats() >= received + count))
             .await
             .expect("heartbeats arrive in time");
     };
-    hears(2).await;
-    let wakes = follower.group.engine_wakes(hears(HEARTBEATS)).await;
+    wait_for_heartbeats(2).await;
+    let wakes = follower.group.engine_wakes(wait_for_heartbeats(HEARTBEATS)).await;
     // An unpaused tick would wake it five times per heartbeat.
     assert!(wakes < 3 * HEARTBEATS, "it woke {wakes} times");
     for node in nodes {
@@ -168,7 +168,7 @@ async fn sole_voter_lease_is_unlimited() {
     assert_eq!(lease.end(), LeaseEnd::Unlimited, "a sole voter needs no acknowledgements or timer");
     assert!(lease.is_valid() && !role.has_changed().unwrap());
     node.apply(term, add(1, b"a")).await;
-    assert_eq!(lease.refusals(), 0);
+    assert_eq!(lease.rejections(), 0);
     node.stop().await;
     assert!(!lease.is_valid(), "a stopped replica may not act");
 }
@@ -187,7 +187,10 @@ async fn leadership_transfer_completes_all_inflight_proposals() {
     let avoided = BTreeSet::new();
     let (handed_over, applied) = tokio::join!(old.group.hand_over(&avoided), async {
         for pending in under_way {
-            timeout(DEADLINE, pending.applied()).await.expect("applied in time").expect("it was taken");
+            timeout(DEADLINE, pending.applied())
+                .await
+                .expect("timed out waiting for the entry to be applied")
+                .expect("the proposal was accepted");
         }
     });
     assert!(handed_over, "after {:?}", begun.elapsed());
@@ -196,7 +199,7 @@ async fn leadership_transfer_completes_all_inflight_proposals() {
     let (new, _) = leader(&nodes).await;
     assert_ne!(new, at);
     assert!(!old.group.hand_over(&avoided).await, "it is no longer the leader");
-    somebody_applies(&nodes).await;
+    wait_for_writable_leader(&nodes).await;
     for node in nodes {
         leave(&network, node).await;
     }
@@ -205,7 +208,7 @@ async fn leadership_transfer_completes_all_inflight_proposals() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_transfers_only_to_a_ready_successor() {
     let network = MemoryNetwork::default();
-    let nodes = three_with(&network, &Default::default(), CALM).await;
+    let nodes = three_with(&network, &Default::default(), SLOW_ELECTIONS).await;
     let (at, _) = leader(&nodes).await;
     let old = &nodes[at];
     let mut successors = others(old.replica);

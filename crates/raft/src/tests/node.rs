@@ -143,19 +143,22 @@ impl Node {
     pub(super) async fn leading(&self) -> u64 {
         let mut role = self.group.role();
         let led = role.wait_for(|role| matches!(role, Role::Leader { .. }));
-        let led = *timeout(DEADLINE, led).await.expect("a leader in time").unwrap();
+        let led = *timeout(DEADLINE, led).await.expect("timed out waiting for a leader").unwrap();
         let Role::Leader { term } = led else { unreachable!("waited for it") };
         term
     }
 
     pub(super) async fn propose(&self, term: u64, proposal: Proposal) -> PendingProposal<u64> {
-        timeout(DEADLINE, self.group.propose(term, proposal)).await.expect("proposed in time").unwrap()
+        timeout(DEADLINE, self.group.propose(term, proposal)).await.expect("proposing timed out").unwrap()
     }
 
     /// Proposes and waits until it is applied here.
     pub(super) async fn apply(&self, term: u64, proposal: Proposal) -> crate::Applied<u64> {
         let pending = self.propose(term, proposal).await;
-        timeout(DEADLINE, pending.applied()).await.expect("applied in time").unwrap()
+        timeout(DEADLINE, pending.applied())
+            .await
+            .expect("timed out waiting for the entry to be applied")
+            .unwrap()
     }
 
     /// Waits until the state machine satisfies `condition`.

@@ -247,8 +247,8 @@ async fn applied_entries_are_never_truncated() {
     storage.truncate_after(Some(at(6))).await.unwrap();
     assert_eq!(log.bounds().last.unwrap().index, 6);
     for last_kept in [Some(at(5)), None] {
-        let refused = storage.truncate_after(last_kept).await.unwrap_err().to_string();
-        assert!(refused.contains("up to 6 are committed and applied"), "{refused}");
+        let rejected = storage.truncate_after(last_kept).await.unwrap_err().to_string();
+        assert!(rejected.contains("up to 6 are committed and applied"), "{rejected}");
     }
     assert_eq!(log.bounds().last.unwrap().index, 6, "the log is not truncated");
     assert_eq!(applier.failure.get(), Some(&GroupFailure::AppliedTruncated { first_cut: 6, applied: 6 }));

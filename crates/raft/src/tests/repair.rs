@@ -37,12 +37,12 @@ fn accept(files: &Files) -> GroupDamage {
 }
 
 /// Repairs the group if it is damaged, and leaves it unchanged otherwise.
-fn repair(files: &Files, story: &str) {
+fn repair(files: &Files, scenario: &str) {
     let is_whole =
         |found: GroupDamage| found.log.damaged.is_empty() && !found.log.needs_repair && found.state.is_none();
     if !is_whole(inspect(files)) {
         accept(files);
-        assert!(is_whole(inspect(files)), "{story}");
+        assert!(is_whole(inspect(files)), "{scenario}");
     }
 }
 
@@ -63,13 +63,13 @@ async fn repair_restores_lost_voters_after_any_crash() {
     for operations in 0..=fs.operations() {
         for keep in [Keep::Nothing, Keep::All] {
             let files = Files::over(fs.after(operations).crashed(|_| keep));
-            let story = format!("{keep:?} of {operations} operations");
-            repair(&files, &story);
+            let scenario = format!("{keep:?} of {operations} operations");
+            repair(&files, &scenario);
             let node = Node::open(files, 1, Arc::new(NoPeers)).await;
             let term = node.leading().await;
-            assert_eq!(node.apply(term, add(1, b"c")).await.base_offset, 120, "{story}");
+            assert_eq!(node.apply(term, add(1, b"c")).await.base_offset, 120, "{scenario}");
             let sum = 60 * (u64::from(b'a') + u64::from(b'b')) + u64::from(b'c');
-            assert_eq!(node.group.read(|ledger| ledger.sum), sum, "{story}");
+            assert_eq!(node.group.read(|ledger| ledger.sum), sum, "{scenario}");
             node.stop().await;
         }
     }
@@ -113,21 +113,21 @@ fn contents(fs: &MemoryFileSystem) -> Vec<(std::path::PathBuf, Vec<u8>)> {
 }
 
 /// Asserts that accepting the loss is rejected because the replica has peers, and that nothing changes.
-fn is_refused(fs: &MemoryFileSystem, story: &str) {
+fn assert_rejected(fs: &MemoryFileSystem, scenario: &str) {
     let files = Files::over(fs.clone());
     // Opening the store writes to the journal, so compare the files between two opens.
     let found = inspect(&files);
-    assert!(found.members.is_some_and(|members| members.contains("replica 3 on node 3")), "{story}");
+    assert!(found.members.is_some_and(|members| members.contains("replica 3 on node 3")), "{scenario}");
     let store = files.store();
     let before = contents(fs);
-    let refused = Repair { store: &store, group: GROUP }.accept_loss(FILLER, empty_state);
-    assert_eq!(contents(fs), before, "{story}");
+    let rejected = Repair { store: &store, group: GROUP }.accept_loss(FILLER, empty_state);
+    assert_eq!(contents(fs), before, "{scenario}");
     store.close();
-    let Err(RepairError::HasPeers { group: GROUP, members }) = refused else {
-        panic!("{story}: {refused:?}");
+    let Err(RepairError::HasPeers { group: GROUP, members }) = rejected else {
+        panic!("{scenario}: {rejected:?}");
     };
     for replica in 1..=3 {
-        assert!(members.contains(&format!("replica {replica} on node {replica}")), "{story}: {members}");
+        assert!(members.contains(&format!("replica {replica} on node {replica}")), "{scenario}: {members}");
     }
 }
 
@@ -156,23 +156,23 @@ async fn victim_of_three(trimmed_to: Option<usize>) -> MemoryFileSystem {
 async fn replica_with_peers_cannot_accept_loss_whatever_is_damaged() {
     let fs = victim_of_three(Some(30)).await;
     edit_checkpoint(&Files::over(fs.clone()), |bytes| bytes.truncate(10));
-    is_refused(&fs, "the checkpoint, and the first memberships are purged");
+    assert_rejected(&fs, "the checkpoint, and the first memberships are purged");
 
     let fs = victim_of_three(None).await;
     let segment =
         fs.paths().into_iter().find(|path| path.extension().is_some_and(|ext| ext == "seg")).unwrap();
     (600..3600).step_by(300).for_each(|at| fs.flip(&segment, at, 1));
-    is_refused(&fs, "committed entries");
+    assert_rejected(&fs, "committed entries");
 
     edit_checkpoint(&Files::over(fs.clone()), |bytes| bytes.truncate(10));
-    is_refused(&fs, "committed entries, the first membership and the checkpoint");
+    assert_rejected(&fs, "committed entries, the first membership and the checkpoint");
 
     let record = fs.paths().into_iter().find(|path| path.ends_with(format!("members-{GROUP}"))).unwrap();
     fs.flip(&record, 40, 1);
     let store = Files::over(fs).store();
-    let refused = Repair { store: &store, group: GROUP }.accept_loss(FILLER, empty_state);
+    let rejected = Repair { store: &store, group: GROUP }.accept_loss(FILLER, empty_state);
     store.close();
-    let Err(RepairError::HasPeers { members, .. }) = refused else { panic!("{refused:?}") };
+    let Err(RepairError::HasPeers { members, .. }) = rejected else { panic!("{rejected:?}") };
     assert!(members.contains("cannot be read"), "a damaged record is evidence of others, too: {members}");
 }
 
@@ -191,13 +191,13 @@ async fn replacement_replica_starts_empty_after_any_crash_during_quarantine() {
 
     for operations in begin..=fs.operations() {
         for keep in [Keep::Nothing, Keep::All] {
-            let story = format!("{keep:?} of {operations} operations");
+            let scenario = format!("{keep:?} of {operations} operations");
             let fs = fs.after(operations).crashed(|_| keep);
             let store = retire(&Files::over(fs.clone()));
             let roll = RollPolicy { segment_bytes: 1 << 20, age_ms: u64::MAX };
             let log = store.open_log(&GROUP.to_string(), 2, roll).unwrap();
-            assert_eq!((log.bounds().last, log.vote()), (None, None), "{story}");
-            assert_eq!(store.load_file(&format!("checkpoint-{GROUP}")).unwrap(), None, "{story}");
+            assert_eq!((log.bounds().last, log.vote()), (None, None), "{scenario}");
+            assert_eq!(store.load_file(&format!("checkpoint-{GROUP}")).unwrap(), None, "{scenario}");
             store.close();
             let is_kept = |name: &str| {
                 let quarantined = |path: &std::path::PathBuf| {
@@ -205,7 +205,7 @@ async fn replacement_replica_starts_empty_after_any_crash_during_quarantine() {
                 };
                 fs.paths().iter().any(quarantined)
             };
-            assert!(is_kept("checkpoint-") && is_kept(".seg"), "{story}: {:?}", fs.paths());
+            assert!(is_kept("checkpoint-") && is_kept(".seg"), "{scenario}: {:?}", fs.paths());
         }
     }
 }

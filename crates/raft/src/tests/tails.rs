@@ -26,7 +26,7 @@ async fn uncommitted(node: &Node, term: u64, counts: &[u32]) -> Vec<PendingPropo
     }
     let end = last + counts.len() as u64;
     let appended = eventually(|| node.group.log().bounds().last.is_some_and(|last| last.index >= end));
-    timeout(DEADLINE, appended).await.expect("appended in time");
+    timeout(DEADLINE, appended).await.expect("the append timed out");
     pending
 }
 
@@ -44,7 +44,7 @@ async fn leader_above(nodes: &[Node], term: u64) -> (usize, u64) {
             look.tick().await;
         }
     };
-    timeout(DEADLINE, led).await.expect("a leader in time")
+    timeout(DEADLINE, led).await.expect("timed out waiting for a leader")
 }
 
 fn isolate(network: &MemoryNetwork, nodes: &[Node], at: usize) {
@@ -90,7 +90,7 @@ async fn uncommitted_tails_from_several_terms_are_replaced_by_committed_entries(
         assert!(!first_tail, "replica {} applied an uncommitted tail", node.replica);
     }
     let outcomes = timeout(DEADLINE, join_all(lost.into_iter().map(PendingProposal::applied))).await;
-    for outcome in outcomes.expect("resolved in time").into_iter().take(3) {
+    for outcome in outcomes.expect("the proposal timed out").into_iter().take(3) {
         assert_eq!(outcome.err(), Some(ProposeError::Unknown), "it was in a log, and may be in others");
     }
     for node in nodes {
@@ -124,7 +124,7 @@ async fn restarted_replica_withholds_votes_for_one_maximum_election_timeout() {
         let vote = Vote { leader_id: LeaderId { term, node_id: 1 }, committed: false };
         openraft::raft::VoteRequest::new(vote, last)
     };
-    let asks = async |body| {
+    let call_voter = async |body| {
         let own = Identity { group: GROUP, replica: ReplicaId(1) };
         let at = NodeAddress { node: 2, address: "node-2".to_owned() };
         let peer = candidate.host.peers().peer(own, ReplicaId(2), &at);
@@ -132,7 +132,7 @@ async fn restarted_replica_withholds_votes_for_one_maximum_election_timeout() {
     };
     let voter = open(voter_files, 2, slow).await;
     for body in [rpc::encode_pre_vote(&ballot(1000)), rpc::encode_vote(&ballot(1000))] {
-        let Err(PeerError::Refused { reason }) = asks(body).await else { panic!("it votes") };
+        let Err(PeerError::Rejected { reason }) = call_voter(body).await else { panic!("the replica voted") };
         assert!(reason.contains("one leader lease ago"), "{reason}");
     }
     // The same vote request succeeds once any lease has expired.
@@ -142,14 +142,14 @@ async fn restarted_replica_withholds_votes_for_one_maximum_election_timeout() {
     let granted = async {
         loop {
             term += 1;
-            if let Ok(answer) = asks(rpc::encode_vote(&ballot(term))).await
-                && rpc::decode_voted(answer).is_ok_and(|voted| voted.vote_granted)
+            if let Ok(response) = call_voter(rpc::encode_vote(&ballot(term))).await
+                && rpc::decode_voted(response).is_ok_and(|voted| voted.vote_granted)
             {
                 return;
             }
         }
     };
-    timeout(DEADLINE, granted).await.expect("it votes in time");
+    timeout(DEADLINE, granted).await.expect("timed out waiting for the vote");
     leave(&network, voter).await;
     leave(&network, candidate).await;
 }

@@ -66,7 +66,7 @@ async fn publish_to_the_leader(nodes: &[Node], entries: u32) -> u32 {
     }
     let mut applied = 0;
     for proposal in pending {
-        let outcome = timeout(DEADLINE, proposal.applied()).await.expect("resolved in time");
+        let outcome = timeout(DEADLINE, proposal.applied()).await.expect("the proposal timed out");
         applied += u32::from(outcome.is_ok());
     }
     applied
@@ -91,16 +91,16 @@ async fn appends_are_pipelined_up_to_the_window() {
     }
     // Propose one entry at a time, so that they are not batched into a few appends.
     let mut pending = Vec::new();
-    let mut pace = tokio::time::interval(Duration::from_millis(1));
+    let mut ticker = tokio::time::interval(Duration::from_millis(1));
     for i in 0..200_u32 {
-        pace.tick().await;
+        ticker.tick().await;
         pending.push(nodes[at].propose(term, add(1, &i.to_le_bytes())).await);
     }
     for proposal in pending {
         timeout(DEADLINE, proposal.applied()).await.unwrap().unwrap();
     }
     for follower in (1..=3).filter(|replica| *replica != lead) {
-        let most = network.report(lead, follower).unanswered_appends_max;
+        let most = network.report(lead, follower).in_flight_appends_max;
         assert!((4..=16).contains(&most), "{most} appends to {follower} were in flight");
     }
     network.heal();
@@ -194,7 +194,7 @@ async fn silent_follower_blocks_neither_commits_nor_purging() {
     let other = &nodes[(at + 2) % 3];
     let purged = nodes[at].group.log().bounds().purged.unwrap();
     assert_same(other, &nodes[at], purged.index).await;
-    let most = network.report(lead, silent).unanswered_appends_max;
+    let most = network.report(lead, silent).in_flight_appends_max;
     assert!(most <= 2 * 16, "a window of the stream and one of its successor, not {most}");
 
     network.heal();
@@ -249,11 +249,11 @@ async fn snapshot_survives_lost_repeated_reordered_and_damaged_chunks() {
     network.disturb(lead, 4, faults);
     // Periodic faults could hit the same chunk repeatedly, so stop them once each has taken effect.
     let healed = async {
-        let bitten = eventually(|| {
+        let all_faults_seen = eventually(|| {
             let report = network.report(lead, 4);
             report.corrupted > 0 && report.repeated > 0 && report.lost > 0
         });
-        timeout(DEADLINE, bitten).await.expect("every kind of fault takes effect");
+        timeout(DEADLINE, all_faults_seen).await.expect("every kind of fault takes effect");
         network.heal();
     };
     let (learner, ()) = tokio::join!(learns_all(&network, &nodes[at]), healed);

@@ -62,28 +62,28 @@ impl Inbox {
     /// Never waits. A request is rejected if there is no capacity for it, so that one group cannot block another.
     pub fn deliver(&self, connection: &Arc<dyn PeerConnection>, class: TrafficClass, message: Message) {
         if message.kind != MessageKind::Request {
-            return self.shared.requests.answer(&message);
+            return self.shared.requests.complete(&message);
         }
         let (connection, bytes) = (connection.clone(), message.body.len());
         let incoming = IncomingRequest { connection, class, message, admitted: None };
-        if let Err(refused) = self.accept(incoming, bytes) {
-            refused.request.reject_immediately(refused.reason);
+        if let Err(rejected) = self.accept(incoming, bytes) {
+            rejected.request.reject_immediately(rejected.reason);
         }
     }
 
-    fn accept(&self, mut incoming: IncomingRequest, bytes: usize) -> Result<(), Refused> {
+    fn accept(&self, mut incoming: IncomingRequest, bytes: usize) -> Result<(), RejectedRequest> {
         let endpoint = self.shared.groups.lock().get(&incoming.message.group).cloned();
         let Some(endpoint) = endpoint else {
-            return Err(incoming.refused("the group is not open on this node"));
+            return Err(incoming.into_rejected("the group is not open on this node"));
         };
         if endpoint.replica != incoming.message.to {
-            return Err(incoming.refused("the request is addressed to another replica"));
+            return Err(incoming.into_rejected("the request is addressed to another replica"));
         }
         // Votes and heartbeats are small and must not be starved, so they bypass the byte budget.
         if incoming.class != TrafficClass::Control {
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
             let Ok(admitted) = self.shared.bytes.clone().try_acquire_many_owned(bytes) else {
-                return Err(incoming.refused("too many bytes of peer requests are queued"));
+                return Err(incoming.into_rejected("too many bytes of peer requests are queued"));
             };
             incoming.admitted = Some(admitted);
         }
@@ -145,7 +145,7 @@ struct IncomingRequest {
 }
 
 /// A rejected request and the reason to return to its sender.
-struct Refused {
+struct RejectedRequest {
     request: IncomingRequest,
     reason: &'static str,
 }
@@ -154,8 +154,8 @@ struct Refused {
 struct RejectionReason(&'static str);
 
 impl IncomingRequest {
-    fn refused(self, reason: &'static str) -> Refused {
-        Refused { request: self, reason }
+    fn into_rejected(self, reason: &'static str) -> RejectedRequest {
+        RejectedRequest { request: self, reason }
     }
 
     /// Rejects without waiting. If the connection's queue is full, the rejection is dropped and the sender times out.
@@ -164,12 +164,12 @@ impl IncomingRequest {
         drop(sent.now_or_never());
     }
 
-    async fn refuse(self, reason: &'static str) {
+    async fn reject(self, reason: &'static str) {
         self.send(MessageKind::Rejection, reason.into()).await;
     }
 
-    async fn answer(self, body: Bytes) {
-        self.send(MessageKind::Answer, body).await;
+    async fn respond(self, body: Bytes) {
+        self.send(MessageKind::Response, body).await;
     }
 
     async fn send(self, kind: MessageKind, body: Bytes) {

@@ -57,7 +57,7 @@ impl MemoryNetwork {
 
     /// Simulates killing the node's process. Like [`Self::leave`], but also drops everything that process sends
     /// afterwards. A new process may join immediately.
-    pub fn bury(&self, node: u64) {
+    pub fn kill(&self, node: u64) {
         *self.shared.dead.lock().entry(node).or_default() += 1;
         self.leave(node);
     }
@@ -157,7 +157,7 @@ impl PeerConnection for ProcessLink {
     fn send(&self, class: TrafficClass, message: Message) -> BoxFuture<'static, Result<(), PeerError>> {
         let from = self.link.from;
         if self.nodes.upgrade().is_none_or(|nodes| nodes.process(from) != self.process) {
-            let reason = format!("this process of node {from} is dead");
+            let reason = format!("this process of node {from} was killed");
             return Box::pin(async { Err(PeerError::Unreachable { reason }) });
         }
         self.link.send(class, message)

@@ -1,7 +1,7 @@
 //! Implements openraft's network traits on peer connections, with one client per replica and traffic class.
 
 mod append_stream;
-mod pace;
+mod append_throttle;
 mod snapshot_transfer;
 
 use std::{future::Future, sync::Arc, time::Duration};
@@ -21,7 +21,7 @@ use openraft::{
 
 use self::{append_stream::AppendStream, snapshot_transfer::SnapshotTransfer};
 pub(crate) use self::{
-    append_stream::WINDOW_APPENDS_MAX, pace::AppendThrottle, snapshot_transfer::SNAPSHOT_BYTES_MAX,
+    append_stream::WINDOW_APPENDS_MAX, append_throttle::AppendThrottle, snapshot_transfer::SNAPSHOT_BYTES_MAX,
 };
 use crate::{
     codec::Malformed,
@@ -37,13 +37,19 @@ use crate::{
 pub(crate) struct Network {
     pub(crate) peers: Arc<Peers>,
     pub(crate) identity: Identity,
-    pub(crate) pace: AppendThrottle,
+    pub(crate) append_throttle: AppendThrottle,
 }
 
 impl Network {
     fn client(&self, to: u64, at: &NodeAddress, class: TrafficClass) -> Client {
         let peer = self.peers.peer(self.identity, ReplicaId(to), at);
-        Client { peers: self.peers.clone(), peer, class, pace: self.pace.clone(), transfer: None }
+        Client {
+            peers: self.peers.clone(),
+            peer,
+            class,
+            append_throttle: self.append_throttle.clone(),
+            transfer: None,
+        }
     }
 }
 
@@ -68,7 +74,7 @@ pub(crate) struct Client {
     peers: Arc<Peers>,
     peer: Peer,
     class: TrafficClass,
-    pace: AppendThrottle,
+    append_throttle: AppendThrottle,
     /// The most recent transfer, which is resumed if the same snapshot is sent again.
     transfer: Option<SnapshotTransfer>,
 }
@@ -82,16 +88,16 @@ impl Client {
         timeout: Duration,
         decode: impl FnOnce(Bytes) -> Result<T, Malformed>,
     ) -> Result<T, RPCError<Types>> {
-        let answer = self.peer.call(TrafficClass::Control, body, timeout).await;
-        let answer = answer.map_err(|error| rpc_error(&self.peer, action, timeout, &error))?;
-        decode(answer).map_err(|malformed| NetworkError::new(&malformed).into())
+        let response = self.peer.call(TrafficClass::Control, body, timeout).await;
+        let response = response.map_err(|error| rpc_error(&self.peer, action, timeout, &error))?;
+        decode(response).map_err(|malformed| NetworkError::new(&malformed).into())
     }
 }
 
 fn rpc_error(peer: &Peer, action: RPCTypes, timeout: Duration, error: &PeerError) -> RPCError<Types> {
     match error {
         PeerError::Unreachable { .. } => Unreachable::new(error).into(),
-        PeerError::Broken | PeerError::Refused { .. } => NetworkError::new(error).into(),
+        PeerError::Broken | PeerError::Rejected { .. } => NetworkError::new(error).into(),
         PeerError::Timeout => Timeout { action, id: peer.from.0, target: peer.to.0, timeout }.into(),
     }
 }
@@ -125,7 +131,7 @@ impl RaftNetworkV2<Types> for Client {
             // stream.
             return stream_append_sequential(self, input, option);
         }
-        let appended = AppendStream::new(self.peer.clone(), self.pace.clone(), input).answers();
+        let appended = AppendStream::new(self.peer.clone(), self.append_throttle.clone(), input).responses();
         Box::pin(async move { Ok(appended) })
     }
 
@@ -161,7 +167,7 @@ impl RaftNetworkV2<Types> for Client {
         };
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            answer = sent => answer.map_err(|error| {
+            response = sent => response.map_err(|error| {
                 let timeout = snapshot_transfer::CHUNK_TIMEOUT;
                 rpc_error(peer, RPCTypes::InstallSnapshot, timeout, &error).into()
             }),

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 pub use self::requests::ForwardedResponse;
 pub(crate) use self::{
     peers::Peers,
-    requests::{Answered, Peer, Requests},
+    requests::{Peer, PendingResponse, Requests},
 };
 use crate::id::{GroupId, ReplicaId};
 
@@ -40,7 +40,7 @@ impl TrafficClass {
 pub enum MessageKind {
     Request,
     /// The response to the request with the same correlation id.
-    Answer,
+    Response,
     /// The receiver rejected the request. The body is the reason, as text.
     Rejection,
 }
@@ -71,7 +71,7 @@ pub enum PeerError {
     Timeout,
     /// The receiver rejected the request.
     #[error("request rejected: {reason}")]
-    Refused { reason: String },
+    Rejected { reason: String },
 }
 
 /// Connects a node with its peers.

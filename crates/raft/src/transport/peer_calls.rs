@@ -55,13 +55,13 @@ impl PeerCalls {
     /// See [`Group::other_voters_respond`](crate::Group::other_voters_respond).
     pub(crate) async fn other_voters_respond(&self, voters: &BTreeSet<ReplicaId>) -> bool {
         let others = voters.iter().filter(|voter| **voter != self.identity.replica);
-        let answers = others.map(async |voter| {
+        let responses = others.map(async |voter| {
             let Ok(peer) = self.peer(*voter) else { return false };
-            let answer = peer.call(TrafficClass::Control, rpc::encode_read_index(), RESPONSE_TIMEOUT).await;
+            let response = peer.call(TrafficClass::Control, rpc::encode_read_index(), RESPONSE_TIMEOUT).await;
             // Followers reject ReadIndex requests, but a rejection also proves that the replica is running.
-            matches!(answer, Ok(_) | Err(PeerError::Refused { .. }))
+            matches!(response, Ok(_) | Err(PeerError::Rejected { .. }))
         });
-        join_all(answers).await.into_iter().all(|answered| answered)
+        join_all(responses).await.into_iter().all(|responded| responded)
     }
 
     /// See [`Group::forward`](crate::Group::forward).

@@ -106,11 +106,11 @@ mod tests {
         let mut exposition = Exposition::default();
         exposition.gauge("free_bytes", "Free space.").sample(&[], 12);
         exposition
-            .counter("refused_total", "Refused.")
+            .counter("rejected_total", "Rejected.")
             .sample(&[("reason", "a\"b\\c\nd"), ("kind", "x")], 0.5);
         let expected = "# HELP free_bytes Free space.\n# TYPE free_bytes gauge\nfree_bytes 12\n\
-                        # HELP refused_total Refused.\n# TYPE refused_total counter\n\
-                        refused_total{reason=\"a\\\"b\\\\c\\nd\",kind=\"x\"} 0.5\n";
+                        # HELP rejected_total Rejected.\n# TYPE rejected_total counter\n\
+                        rejected_total{reason=\"a\\\"b\\\\c\\nd\",kind=\"x\"} 0.5\n";
         assert_eq!(exposition.into_text(), expected);
     }
 

@@ -1,4 +1,4 @@
-//! The metrics of a node, read from its parts when a scrape asks. Every name, with its labels and meaning, stands in
+//! The metrics of a node, read from its components on each scrape. All names and labels are documented in
 //! `docs/reference/metrics.md`.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -57,17 +57,17 @@ pub(super) fn scrape(node: Option<&MetricSources>) -> String {
 impl MetricSources {
     fn publishing(&self, to: &mut Exposition) {
         let metrics = self.ingest.metrics();
-        let refused = metrics.refused();
+        let by_reason = metrics.rejected();
         to.counter("fanfare_publish_events_total", "Published events, by result.")
             .sample(&[("result", "committed")], metrics.committed())
             .sample(&[("result", "duplicate")], metrics.duplicates())
-            .sample(&[("result", "rejected")], refused.values().sum::<u64>());
+            .sample(&[("result", "rejected")], by_reason.values().sum::<u64>());
         let mut rejected = to.counter("fanfare_publish_rejected_total", "Rejected events, by reason.");
-        for (reason, count) in refused {
+        for (reason, count) in by_reason {
             rejected.sample(&[("reason", reason)], count);
         }
         to.counter("fanfare_publish_bytes_total", "Bytes of published events, excluding rejected events.")
-            .sample(&[], metrics.taken_bytes());
+            .sample(&[], metrics.accepted_bytes());
         to.histogram("fanfare_publish_duration_seconds", "Time from appending events to committing them.")
             .distribution(&[], &metrics.commits.distribution());
     }

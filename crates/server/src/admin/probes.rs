@@ -13,7 +13,7 @@ use crate::process::disk_watch::STALLED_MAX;
 
 /// The node state that the probes check.
 #[derive(Clone)]
-pub(crate) struct Vitals {
+pub(crate) struct ProbeSources {
     pub(crate) store: Store,
     /// Events are rejected while the free space is below this value.
     pub(crate) disk_reserve_bytes: u64,
@@ -47,7 +47,7 @@ struct Check {
 
 impl Report {
     /// Runs the probe's checks. `node` is `None` until the node has started.
-    pub(super) fn new(probe: Probe, node: Option<&Vitals>) -> Self {
+    pub(super) fn new(probe: Probe, node: Option<&ProbeSources>) -> Self {
         let checks = match (probe, node) {
             (Probe::Live, None) => Vec::new(),
             (Probe::Started | Probe::Ready, None) => vec![recovered(false)],
@@ -107,26 +107,26 @@ fn recovered(has_started: bool) -> Check {
     })
 }
 
-fn caught_up(node: &Vitals) -> Check {
+fn caught_up(node: &ProbeSources) -> Check {
     Check::new("caught-up", *node.caught_up.borrow(), || {
         "the node has not yet caught up with its cluster; this requires a majority of the nodes".to_owned()
     })
 }
 
-fn not_stopping(node: &Vitals) -> Check {
+fn not_stopping(node: &ProbeSources) -> Check {
     Check::new("not-stopping", !node.stopping.is_cancelled(), || "the node is stopping".to_owned())
 }
 
-fn disk_space(node: &Vitals) -> Check {
+fn disk_space(node: &ProbeSources) -> Check {
     let (free, reserve) = (node.store.free_bytes(), node.disk_reserve_bytes);
     Check::new("disk-space", free >= reserve, || {
         format!("the disk has {free} bytes free, but accepting events requires at least {reserve}")
     })
 }
 
-fn disk_responds(node: &Vitals) -> Check {
+fn disk_responds(node: &ProbeSources) -> Check {
     let waited = node.store.oldest_unsynced();
-    Check::new("disk-answers", waited <= STALLED_MAX, || {
+    Check::new("disk-responsive", waited <= STALLED_MAX, || {
         format!("the disk has not completed a write for {} s", waited.as_secs())
     })
 }

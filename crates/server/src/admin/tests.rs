@@ -50,7 +50,7 @@ async fn probes_follow_startup_catch_up_and_shutdown() {
     assert!(send(&port, "GET", "/startupz").await.1.contains("recovering its logs"));
 
     let (has_caught_up, stopping) = (watch::Sender::new(false), CancellationToken::new());
-    port.observe(Vitals {
+    port.observe(ProbeSources {
         store: open_store(&folder),
         disk_reserve_bytes: 1,
         caught_up: has_caught_up.subscribe(),
@@ -78,7 +78,7 @@ async fn probes_follow_startup_catch_up_and_shutdown() {
 async fn node_with_full_disk_is_live_but_not_ready() {
     let folder = TempDir::new().unwrap();
     let port = AdminPort::open(Some(([127, 0, 0, 1], 0).into())).await.unwrap();
-    port.observe(Vitals {
+    port.observe(ProbeSources {
         store: open_store(&folder),
         disk_reserve_bytes: u64::MAX,
         caught_up: watch::Sender::new(true).subscribe(),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context, bail};
 use fanfare_log::Store;
 use fanfare_model::{PartitionId, Stream};
-use fanfare_partition::{DamageReport, DamagedRange, accept_loss, survey_damage};
+use fanfare_partition::{DamageReport, DamagedRange, accept_loss, inspect_damage};
 
 use crate::{config::load::configuration, data_directory::stopped_node};
 
@@ -77,7 +77,7 @@ impl AcceptLossArguments {
 }
 
 fn repair(store: &Store, id: PartitionId, accept: bool) -> anyhow::Result<()> {
-    let found = survey_damage(store, id)?;
+    let found = inspect_damage(store, id)?;
     if found.is_empty() {
         println!("Partition {id}: every entry is readable ({} events); nothing is lost.", found.kept_events);
         return Ok(());
@@ -94,7 +94,7 @@ fn repair(store: &Store, id: PartitionId, accept: bool) -> anyhow::Result<()> {
         return Ok(());
     }
     accept_loss(store, id).context("nothing was deleted; run the command again")?;
-    let left = survey_damage(store, id)?;
+    let left = inspect_damage(store, id)?;
     if !left.is_empty() {
         bail!(
             "{}the partition is still damaged; restore the data directory from a backup",

@@ -80,7 +80,7 @@ pub(crate) async fn create_operator_key(command: OperatorKeyCommand, format: For
     match format {
         Format::Table => {
             terminal::print(&format!("account  {account}\nid       {id}\nkey      {key}"))?;
-            terminal::say(&format!(
+            terminal::print_stderr(&format!(
                 "Store this key now. It will not be shown again.\nIf another operator key was compromised, \
                      find it with `fanfare key list --account {account}` and run `fanfare key revoke ID`."
             ));

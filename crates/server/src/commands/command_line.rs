@@ -9,7 +9,7 @@ use crate::{Arguments, commands::examples};
 /// Parses the process arguments. After printing help or a usage error, returns the exit code instead.
 pub(crate) fn parse() -> Result<Arguments, ExitCode> {
     let line: Vec<OsString> = env::args_os().collect();
-    parse_line(&line).map_err(|error| fanfare_cli::answer_usage(&error, &line))
+    parse_line(&line).map_err(|error| fanfare_cli::report_usage(&error, &line))
 }
 
 fn parse_line(line: &[OsString]) -> Result<Arguments, clap::Error> {

@@ -65,7 +65,7 @@ pub(crate) async fn run(command: InitCommand, format: Format) -> anyhow::Result<
                 "data directory  {directory}\naccount         {account}\nkey             {key}"
             ))?;
             let file = first_key::FILE;
-            terminal::say(&format!(
+            terminal::print_stderr(&format!(
                 "The key is also saved in {directory}/{file}.\nNext, run `fanfare serve` with the same \
                      configuration."
             ));
@@ -85,7 +85,7 @@ async fn initialize_unattended(config: &Config, name: &str) -> anyhow::Result<()
         Some(_) => format!("initialized {directory}; run `fanfare account first-key` to print the API key"),
         None => format!("{directory} is already initialized"),
     };
-    terminal::say(&done);
+    terminal::print_stderr(&done);
     Ok(())
 }
 

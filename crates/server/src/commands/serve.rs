@@ -60,18 +60,18 @@ pub(crate) async fn run(command: ServeCommand) -> anyhow::Result<()> {
                  node.encryption_keys_file"
         );
     }
-    let founders = config.cluster.founders()?;
-    if founders.is_none() {
+    let initial_members = config.cluster.initial_members()?;
+    if initial_members.is_none() {
         data_directory::check_initialized(&config)?;
     }
     let data_dir = config.node.data_dir.clone();
     // Open the admin port first, so that the liveness probe passes during a long recovery.
     let admin = AdminPort::open(config.listen.admin.0).await?;
     let node = Server::start_as(config, egress, start).await?;
-    admin.observe(node.vitals.clone());
+    admin.observe(node.probe_sources.clone());
     admin.measure(node.metrics.clone());
-    if let Some(founders) = founders {
-        if founders.number() == Some(1) {
+    if let Some(initial_members) = initial_members {
+        if initial_members.number() == Some(1) {
             create_first_key(&node, &data_dir).await?;
         }
     } else if let Err(incomplete) =

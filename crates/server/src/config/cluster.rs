@@ -67,7 +67,7 @@ impl PeerTlsConfig {
 
 impl ClusterConfig {
     /// Returns the initial members, or `None` in a single-node deployment.
-    pub(crate) fn founders(&self) -> Result<Option<InitialMembers>, InitialMembersError> {
+    pub(crate) fn initial_members(&self) -> Result<Option<InitialMembers>, InitialMembersError> {
         if self.initial_peers.is_empty() {
             return Ok(None);
         }
@@ -89,7 +89,7 @@ impl ClusterConfig {
                 return reject("cluster.initial_peers", peer.clone(), "must have the form HOST:PORT");
             }
         }
-        if let Err(error) = self.founders() {
+        if let Err(error) = self.initial_members() {
             let (origin, problem) = ("cluster.initial_peers".to_owned(), error.to_string());
             return Err(ConfigError::Parse { origin, problem });
         }

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::data_directory::secret_file;
 
 const REQUEST: &str = "operator-key-request";
-const RESPONSE: &str = "operator-key-answer";
+const RESPONSE: &str = "operator-key-response";
 /// How often the node checks for a request.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An unread response is deleted after this time, because it contains a key.
@@ -37,8 +37,8 @@ struct KeyRequest {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum KeyResponse {
-    Made(CreatedKey),
-    Refused(String),
+    Created(CreatedKey),
+    Rejected(String),
 }
 
 /// The new key. This is the only copy of its secret.
@@ -61,8 +61,8 @@ pub(crate) async fn request_key(directory: &Path, account: Option<String>) -> an
     while Instant::now() < deadline {
         if let Some(text) = take(&response)? {
             return match serde_json::from_str(&text).context("cannot parse the node's response")? {
-                KeyResponse::Made(new_key) => Ok(new_key),
-                KeyResponse::Refused(reason) => bail!(reason),
+                KeyResponse::Created(new_key) => Ok(new_key),
+                KeyResponse::Rejected(reason) => bail!(reason),
             };
         }
         sleep(Duration::from_millis(100)).await;
@@ -107,9 +107,9 @@ impl KeyRequestHandler {
                         id,
                         "created an operator key that was requested through the data directory"
                     );
-                    KeyResponse::Made(new_key)
+                    KeyResponse::Created(new_key)
                 }
-                Err(error) => KeyResponse::Refused(format!("{error:#}")),
+                Err(error) => KeyResponse::Rejected(format!("{error:#}")),
             };
             let (path, text) =
                 (response.clone(), serde_json::to_string(&outcome).expect("strings serialize to JSON"));

@@ -40,17 +40,17 @@ pub(crate) fn open(config: &Config) -> anyhow::Result<Store> {
 fn stop_process(fatal: &Fatal) {
     if fatal.files_exhausted {
         tracing::error!(error = %fatal, "too many open files; exiting. Raise the open file limit and restart the node");
-        terminal::say(&format!(
+        terminal::print_stderr(&format!(
             "fanfare: exiting because there are too many open files: {fatal}; raise ulimit -Hn or LimitNOFILE="
         ));
         process::exit(EXIT_FILES_EXHAUSTED);
     }
-    let way_out = if fatal.disk_full {
+    let remedy = if fatal.disk_full {
         "free some space and restart the node"
     } else {
         "check the disk and restart the node"
     };
-    tracing::error!(error = %fatal, "exiting because the disk failed; {way_out}");
-    terminal::say(&format!("fanfare: exiting because the disk failed: {fatal}; {way_out}"));
+    tracing::error!(error = %fatal, "exiting because the disk failed; {remedy}");
+    terminal::print_stderr(&format!("fanfare: exiting because the disk failed: {fatal}; {remedy}"));
     process::exit(EXIT_DISK_FAILED);
 }

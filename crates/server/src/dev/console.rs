@@ -50,7 +50,7 @@ pub(super) struct Greeting<'a> {
 }
 
 impl SavedContext {
-    fn remark(&self) -> String {
+    fn description(&self) -> String {
         match self {
             Self::Selected => format!("saved as the current CLI context, {CONTEXT}"),
             Self::NotSelected { selected } => {
@@ -111,7 +111,7 @@ impl Console {
         let (receiver, subscription) = (self.receiver.address(), &self.sample.subscription);
         let kept = if *ephemeral { "deleted on exit" } else { "kept between runs" };
         print(&format!("fanfare dev: ready in {} ms", ready.as_millis()))?;
-        print(&format!("  broker     http://{}  (gRPC; {})", addresses[0], context.remark()))?;
+        print(&format!("  broker     http://{}  (gRPC; {})", addresses[0], context.description()))?;
         let is_cluster = addresses.len() > 1;
         if is_cluster {
             let others = addresses[1..].iter().map(|address| format!("http://{address}"));
@@ -179,7 +179,7 @@ impl Console {
     }
 
     /// Prints the final counts.
-    pub(super) fn farewell(&self, data_dir: &Path, ephemeral: bool) -> anyhow::Result<()> {
+    pub(super) fn print_summary(&self, data_dir: &Path, ephemeral: bool) -> anyhow::Result<()> {
         print(&format!("\npublished {}, delivered {}", self.published, self.delivered))?;
         if self.receiver.missed() > 0 {
             print(&format!("{} deliveries arrived too quickly to be shown", self.receiver.missed()))?;

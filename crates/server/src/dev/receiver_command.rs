@@ -32,7 +32,7 @@ pub(crate) async fn run(command: ReceiverCommand) -> anyhow::Result<()> {
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
     let mut receiver = DevReceiver::start(listener, &tasks, stop.clone());
     let mut signals = StopSignals::install_with_hangup();
-    terminal::say(&format!("waiting for events on http://{}/webhook", receiver.address()));
+    terminal::print_stderr(&format!("waiting for events on http://{}/webhook", receiver.address()));
     let shown = tokio::select! {
         shown = show_all(&mut receiver) => shown,
         () = signals.requested() => Ok(()),

@@ -23,24 +23,26 @@ const SECONDS_MAX: u64 = 2;
 
 #[derive(Serialize, Deserialize)]
 struct Comparison {
-    promise: Compatibility,
+    compatibility: Compatibility,
     old: String,
     new: String,
 }
 
 /// Runs [`check_compatibility`] in a child process and blocks until it exits. If the child fails, the result is
 /// undecided.
-pub(crate) fn check(promise: Compatibility, old: &str, new: &str) -> Result<(), IncompatibleVersions> {
-    if promise == Compatibility::None {
+pub(crate) fn check(compatibility: Compatibility, old: &str, new: &str) -> Result<(), IncompatibleVersions> {
+    if compatibility == Compatibility::None {
         return Ok(());
     }
-    run_in_child(&Comparison { promise, old: old.to_owned(), new: new.to_owned() }).unwrap_or_else(|error| {
-        tracing::warn!(
-            error = format!("{error:#}"),
-            "failed to compare two schema versions; rejecting the new version"
-        );
-        Err(IncompatibleVersions::undecided(promise))
-    })
+    run_in_child(&Comparison { compatibility, old: old.to_owned(), new: new.to_owned() }).unwrap_or_else(
+        |error| {
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "failed to compare two schema versions; rejecting the new version"
+            );
+            Err(IncompatibleVersions::undecided(compatibility))
+        },
+    )
 }
 
 fn run_in_child(comparison: &Comparison) -> anyhow::Result<Result<(), IncompatibleVersions>> {
@@ -67,6 +69,6 @@ pub(crate) fn run() -> anyhow::Result<()> {
     for (resource, max) in [(Resource::Cpu, SECONDS_MAX), (Resource::Core, 0)] {
         setrlimit(resource, Rlimit { current: Some(max), maximum: Some(max) })?;
     }
-    let Comparison { promise, old, new } = serde_json::from_reader(io::stdin().lock())?;
-    Ok(serde_json::to_writer(io::stdout().lock(), &check_compatibility(promise, &old, &new))?)
+    let Comparison { compatibility, old, new } = serde_json::from_reader(io::stdin().lock())?;
+    Ok(serde_json::to_writer(io::stdout().lock(), &check_compatibility(compatibility, &old, &new))?)
 }

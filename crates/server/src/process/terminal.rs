@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 /// Writes `text` and a newline to standard error, ignoring errors.
-pub(crate) fn say(text: &str) {
+pub(crate) fn print_stderr(text: &str) {
     drop(writeln!(io::stderr().lock(), "{text}"));
 }
 

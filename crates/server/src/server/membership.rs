@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-use fanfare_cluster::{BootstrapState, Founding, InitialMembers, PeerTls, TcpTransport};
+use fanfare_cluster::{Bootstrap, BootstrapState, InitialMembers, PeerTls, TcpTransport};
 use fanfare_environment::{Environment, MajorityClock};
 use fanfare_log::{DiskFileSystem, FileSystem, Store};
 use fanfare_raft::{Host, HostOptions, Member};
@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The file that lists the initial members. It is written once all of them have joined the cluster.
-const MEMBERS_FILE: &str = "founders";
+const MEMBERS_FILE: &str = "initial-members";
 const MEMBERS_FILE_VERSION: u32 = 1;
 
 /// The node's store, and the host that connects it to its peers. The host's environment uses the cluster clock.
@@ -26,7 +26,7 @@ pub(crate) struct Membership {
     pub(crate) store: Store,
     pub(crate) host: Host,
     /// The initial members. Empty in a single-node deployment.
-    pub(crate) founders: Vec<Member>,
+    pub(crate) initial_members: Vec<Member>,
     /// The peer transport, or `None` in a single-node deployment.
     pub(crate) peers: Option<TcpTransport>,
     /// The certificate that this node presents to its peers, if any.
@@ -41,9 +41,11 @@ impl Membership {
         tasks: TaskTracker,
         stop: CancellationToken,
     ) -> anyhow::Result<Self> {
-        match config.cluster.founders()? {
+        match config.cluster.initial_members()? {
             None => Self::single_node(config, environment),
-            Some(founders) => Self::of_cluster(config, founders, environment, tasks, stop).await,
+            Some(initial_members) => {
+                Self::of_cluster(config, initial_members, environment, tasks, stop).await
+            }
         }
     }
 
@@ -52,7 +54,7 @@ impl Membership {
         let store = store::open(config)?;
         check_single_node(&store)?;
         let host = Host::without_peers(store.clone(), environment);
-        Ok(Self { store, host, founders: Vec::new(), peers: None, certificate: None })
+        Ok(Self { store, host, initial_members: Vec::new(), peers: None, certificate: None })
     }
 
     /// Opens a cluster member. If the cluster is new, waits for the other initial members and bootstraps it with them.
@@ -63,7 +65,7 @@ impl Membership {
     /// without this node.
     async fn of_cluster(
         config: &Config,
-        founders: InitialMembers,
+        initial_members: InitialMembers,
         environment: Environment,
         tasks: TaskTracker,
         stop: CancellationToken,
@@ -73,12 +75,14 @@ impl Membership {
         let address = config.listen.peers;
         let listener =
             TcpListener::bind(address).await.with_context(|| format!("listen.peers = {address}"))?;
-        let founders = Arc::new(founders);
+        let initial_members = Arc::new(initial_members);
         let is_new = data_directory::contents(&config.node.data_dir)? == Contents::Empty;
         let store = if is_new { None } else { Some(store::open(config)?) };
-        let standing =
-            store.as_ref().map_or(Ok(BootstrapState::Empty), |store| standing_of(store, &founders))?;
-        let transport = TcpTransport::for_initial_member(founders.clone(), standing, clock, tasks.clone());
+        let state = store
+            .as_ref()
+            .map_or(Ok(BootstrapState::Empty), |store| bootstrap_state_of(store, &initial_members))?;
+        let transport =
+            TcpTransport::for_initial_member(initial_members.clone(), state, clock, tasks.clone());
         let certificate = peer_certificate(config, &environment)?;
         let transport = match &certificate {
             Some(certificate) => {
@@ -88,30 +92,36 @@ impl Membership {
             None => transport,
         };
         tasks.spawn(transport.clone().serve(listener, stop));
-        let founding = Founding {
+        let bootstrap = Bootstrap {
             transport: transport.clone(),
-            founders: founders.clone(),
+            initial_members: initial_members.clone(),
             environment: environment.clone(),
         };
         let store = match store {
             Some(store) => store,
-            None => create_store(config, &founding).await?,
+            None => create_store(config, &bootstrap).await?,
         };
         let own = store.identity();
-        if !matches!(standing, BootstrapState::Founded(_)) {
-            founding.complete(own).await?;
-            let (store, list) = (store.clone(), addresses(&founders));
+        if !matches!(state, BootstrapState::Bootstrapped(_)) {
+            bootstrap.complete(own).await?;
+            let (store, list) = (store.clone(), addresses(&initial_members));
             // Save this before opening any Raft group. From then on, losing this node's data matters to the cluster.
             spawn_blocking(move || store.save_file(MEMBERS_FILE, MEMBERS_FILE_VERSION, list.as_bytes()))
                 .await??;
             tracing::info!(node = own.node, "bootstrapped the cluster");
         }
-        transport.stand_as(BootstrapState::Founded(own));
+        transport.set_bootstrap_state(BootstrapState::Bootstrapped(own));
         let catch_up_bytes = config.cluster.catch_up_bytes.0.try_into().ok();
         let options = HostOptions { catch_up_bytes, ..HostOptions::default() };
         let host = Host::new(options, store.clone(), Arc::new(transport.clone()), environment);
         transport.deliver_to(host.inbox().clone());
-        Ok(Self { store, host, founders: founders.members(), peers: Some(transport), certificate })
+        Ok(Self {
+            store,
+            host,
+            initial_members: initial_members.members(),
+            peers: Some(transport),
+            certificate,
+        })
     }
 }
 
@@ -143,15 +153,15 @@ fn check_single_node(store: &Store) -> anyhow::Result<()> {
     )
 }
 
-fn standing_of(store: &Store, founders: &InitialMembers) -> anyhow::Result<BootstrapState> {
+fn bootstrap_state_of(store: &Store, initial_members: &InitialMembers) -> anyhow::Result<BootstrapState> {
     let own = store.identity();
     // A replacement node can have any address.
     ensure!(
-        founders.number() == Some(own.node) || !InitialMembers::is_initial_member(own.node),
+        initial_members.number() == Some(own.node) || !InitialMembers::is_initial_member(own.node),
         "the data directory belongs to node {}, but {} is not that node's address in cluster.initial_peers. \
              Set cluster.initial_peers and cluster.address to their original values",
         own.node,
-        founders.address()
+        initial_members.address()
     );
     let Some((_, list)) = store.load_file(MEMBERS_FILE)? else {
         let is_used = DiskFileSystem.list(&store.dir().join("logs"))?.iter().any(|log| !log.is_empty());
@@ -162,28 +172,28 @@ fn standing_of(store: &Store, founders: &InitialMembers) -> anyhow::Result<Boots
         );
         return Ok(BootstrapState::Member(own));
     };
-    let (list, configured) = (String::from_utf8_lossy(&list), addresses(founders));
+    let (list, configured) = (String::from_utf8_lossy(&list), addresses(initial_members));
     ensure!(
         list == configured,
         "cluster.initial_peers lists {configured}, but the cluster was bootstrapped with {list}. Restore the \
              original list"
     );
-    Ok(BootstrapState::Founded(own))
+    Ok(BootstrapState::Bootstrapped(own))
 }
 
-async fn create_store(config: &Config, founding: &Founding) -> anyhow::Result<Store> {
-    let place = founding.place().await?;
+async fn create_store(config: &Config, bootstrap: &Bootstrap) -> anyhow::Result<Store> {
+    let cluster_member = bootstrap.resolve_membership().await?;
     let (directory, segment_bytes) = (config.node.data_dir.clone(), config.storage.segment_bytes.0);
-    let environment = founding.environment.clone();
+    let environment = bootstrap.environment.clone();
     let created = spawn_blocking(move || {
         let fs: Arc<dyn FileSystem> = Arc::new(DiskFileSystem);
-        Store::create(&environment, &fs, &directory, segment_bytes, place)
+        Store::create(&environment, &fs, &directory, segment_bytes, cluster_member)
     });
     created.await??;
     store::open(config)
 }
 
-fn addresses(founders: &InitialMembers) -> String {
-    let addresses = founders.members().into_iter().map(|member| member.address);
+fn addresses(initial_members: &InitialMembers) -> String {
+    let addresses = initial_members.members().into_iter().map(|member| member.address);
     addresses.collect::<Vec<_>>().join(", ")
 }

@@ -55,12 +55,12 @@ pub(crate) struct ReadinessProbe {
 
 /// A reason why the node rejects events.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Obstacle {
+enum UnreadyReason {
     DiskFull,
     NoLeader { partitions: Vec<PartitionId> },
 }
 
-impl fmt::Display for Obstacle {
+impl fmt::Display for UnreadyReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::DiskFull => f.write_str("the disk is full"),
@@ -89,7 +89,7 @@ impl ReadinessProbe {
                 () = stopping.cancelled() => break,
                 _ = ticks.tick() => {}
             }
-            let now = self.obstacles();
+            let now = self.unready_reasons();
             if now != known {
                 log_change(&now);
                 known = now;
@@ -101,14 +101,14 @@ impl ReadinessProbe {
         stopped.cancelled().await;
     }
 
-    fn obstacles(&self) -> Vec<Obstacle> {
+    fn unready_reasons(&self) -> Vec<UnreadyReason> {
         let is_full = self.store.free_bytes() < self.disk_reserve_bytes;
         let locations = self.directory.watch().borrow().clone();
         let events = locations.iter().filter(|(partition, _)| partition.stream == Stream::Events);
         let roles = events.map(|(id, location)| (*id, role(location)));
         let partitions = leaderless(&roles.collect::<Vec<_>>());
-        let no_leader = (!partitions.is_empty()).then_some(Obstacle::NoLeader { partitions });
-        is_full.then_some(Obstacle::DiskFull).into_iter().chain(no_leader).collect()
+        let no_leader = (!partitions.is_empty()).then_some(UnreadyReason::NoLeader { partitions });
+        is_full.then_some(UnreadyReason::DiskFull).into_iter().chain(no_leader).collect()
     }
 }
 
@@ -129,11 +129,11 @@ fn leaderless(roles: &[(PartitionId, Option<Role>)]) -> Vec<PartitionId> {
     roles.iter().filter(|(_, role)| is_leaderless(role)).map(|(partition, _)| *partition).collect()
 }
 
-fn log_change(obstacles: &[Obstacle]) {
-    if obstacles.is_empty() {
+fn log_change(unready_reasons: &[UnreadyReason]) {
+    if unready_reasons.is_empty() {
         tracing::info!("the node is accepting events again; health checks report SERVING");
     } else {
-        let reasons: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
+        let reasons: Vec<String> = unready_reasons.iter().map(ToString::to_string).collect();
         tracing::warn!(
             reasons = reasons.join("; "),
             "the node is rejecting events; health checks report NOT_SERVING"

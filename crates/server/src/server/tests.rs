@@ -8,7 +8,7 @@ use fanfare_partition::RecordBatchBuilder;
 use fanfare_proto::v1::{
     CreateEventTypeRequest, EventType, ReadEventsRequest, StartPosition, StoredEvent, start_position::Start,
 };
-use fanfare_testkit::Authority;
+use fanfare_testkit::CertificateAuthority;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
@@ -32,10 +32,10 @@ fn small(folder: &Path) -> Config {
     config
 }
 
-async fn start(folder: &Path, certified_by: Option<&Authority>) -> Server {
+async fn start(folder: &Path, certified_by: Option<&CertificateAuthority>) -> Server {
     let mut config = small(folder);
-    if let Some(authority) = certified_by {
-        let pem = authority.sign("localhost");
+    if let Some(ca) = certified_by {
+        let pem = ca.sign("localhost");
         config.listen.tls.certificate = folder.join("tls.crt");
         config.listen.tls.private_key = folder.join("tls.key");
         fs::write(&config.listen.tls.certificate, pem.certificate).unwrap();
@@ -75,8 +75,8 @@ fn numbers(stored: &[StoredEvent], source: &str) -> Vec<u32> {
 
 #[tokio::test]
 async fn streams_larger_than_window_arrive_in_order_with_and_without_tls() {
-    let authority = Authority::new();
-    for certified_by in [None, Some(&authority)] {
+    let ca = CertificateAuthority::new();
+    for certified_by in [None, Some(&ca)] {
         let folder = TempDir::new().unwrap();
         let node = start(folder.path(), certified_by).await;
         let key_file = folder.path().join("key");
@@ -84,7 +84,7 @@ async fn streams_larger_than_window_arrive_in_order_with_and_without_tls() {
         let key = Some(fs::read_to_string(&key_file).unwrap().trim().to_owned());
         let scheme = if certified_by.is_some() { "https" } else { "http" };
         let addr = format!("{scheme}://localhost:{}", node.grpc.port());
-        let ca_pem = certified_by.map(Authority::pem);
+        let ca_pem = certified_by.map(CertificateAuthority::pem);
         let client = Client::connect(Options { addr, ca_pem, key, timeout: DEADLINE }).await.unwrap();
         let event_type = Some(EventType { name: "large".to_owned(), ..EventType::default() });
         let request = CreateEventTypeRequest { event_type, ..CreateEventTypeRequest::default() };

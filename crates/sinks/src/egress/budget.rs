@@ -138,10 +138,10 @@ impl AccountBudget {
     /// the caller has stopped waiting.
     pub(crate) async fn look_up(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let permit = self.budget.lookups.acquire(self.account).await;
-        let (answer, answered) = oneshot::channel();
-        let lookup = NameLookup { host: host.to_owned(), port, held: Some((permit, answer)) };
+        let (sender, receiver) = oneshot::channel();
+        let lookup = NameLookup { host: host.to_owned(), port, held: Some((permit, sender)) };
         self.budget.environment.start_worker("dns", Box::new(lookup))?;
-        answered.await.map_err(|_| io::Error::other("the DNS lookup ended without a result"))?
+        receiver.await.map_err(|_| io::Error::other("the DNS lookup ended without a result"))?
     }
 }
 
@@ -155,10 +155,10 @@ struct NameLookup {
 impl Worker for NameLookup {
     fn run_round(&mut self) -> Next {
         let addresses = (self.host.as_str(), self.port).to_socket_addrs().map(Iterator::collect);
-        if let Some((permit, answer)) = self.held.take() {
+        if let Some((permit, sender)) = self.held.take() {
             drop(permit);
             // The receiver is gone if the attempt has timed out.
-            drop(answer.send(addresses));
+            drop(sender.send(addresses));
         }
         Next::End
     }
@@ -178,8 +178,11 @@ mod tests {
     #[tokio::test]
     async fn names_are_resolved_within_the_budget() {
         let budget = EgressBudget::new(ConnectionLimits::default(), Environment::system());
-        let addresses =
-            budget.of(fixture::ACCOUNT).look_up("localhost", 80).await.expect("a name of every machine");
+        let addresses = budget
+            .of(fixture::ACCOUNT)
+            .look_up("localhost", 80)
+            .await
+            .expect("the name resolves on every machine");
         assert!(addresses.iter().all(|address| address.ip().is_loopback()), "{addresses:?}");
         assert_eq!(budget.lookups.used(), 0);
     }

@@ -18,7 +18,7 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 
 use super::{
-    AccountBudget, AnswerText, EgressPolicy,
+    AccountBudget, BodyVisibility, EgressPolicy,
     network_stack::{NetworkStack, Socket, SystemNetwork},
     proxy::{EgressProxy, ProxyError},
     tls,
@@ -34,7 +34,7 @@ const HEAD_START: Duration = Duration::from_millis(100);
 pub(crate) struct OpenConnection {
     pub(crate) stream: Box<dyn ByteStream>,
     /// Whether response bodies are shown, which depends on the peer's address.
-    pub(crate) answer_text: AnswerText,
+    pub(crate) body_visibility: BodyVisibility,
 }
 
 pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -102,22 +102,22 @@ impl Connector {
         let host = origin.host().ok_or_else(|| DialError::Resolve(io::ErrorKind::InvalidInput.into()))?;
         let is_plain = origin.scheme_str() == Some("http");
         let port = origin.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
-        let (socket, answer_text) = self.dial(host, port).await?;
+        let (socket, body_visibility) = self.dial(host, port).await?;
         if is_plain {
-            return Ok(OpenConnection { stream: Box::new(socket), answer_text });
+            return Ok(OpenConnection { stream: Box::new(socket), body_visibility });
         }
         let name = ServerName::try_from(without_brackets(host).to_owned())
             .map_err(|error| DialError::Tls(io::Error::new(io::ErrorKind::InvalidInput, error)))?;
         let stream =
             TlsConnector::from(self.tls.clone()).connect(name, socket).await.map_err(DialError::Tls)?;
-        Ok(OpenConnection { stream: Box::new(stream), answer_text })
+        Ok(OpenConnection { stream: Box::new(stream), body_visibility })
     }
 
     /// Dials the host's addresses and returns the first connection that succeeds.
-    async fn dial(&self, host: &str, port: u16) -> Result<(Socket, AnswerText), DialError> {
+    async fn dial(&self, host: &str, port: u16) -> Result<(Socket, BodyVisibility), DialError> {
         if let Some(proxy) = self.policy.proxy.as_ref().filter(|proxy| proxy.resolves(host)) {
             let socket = proxy.connect(&*self.network, &format!("{host}:{port}")).await?;
-            return Ok((socket, self.policy.answer_text_of_unknown()));
+            return Ok((socket, self.policy.body_visibility_of_unknown_peer()));
         }
         let addresses = resolve(&*self.network, &self.policy, host, port).await?;
         if let Some(proxy) = &self.policy.proxy {
@@ -129,7 +129,7 @@ impl Connector {
                     sleep(HEAD_START * index).await;
                 }
                 let socket = self.network.connect(address).await?;
-                Ok((socket, self.policy.answer_text(address.ip())))
+                Ok((socket, self.policy.body_visibility(address.ip())))
             })
         });
         let (connected, _) =
@@ -143,11 +143,11 @@ impl Connector {
         &self,
         proxy: &EgressProxy,
         addresses: Vec<SocketAddr>,
-    ) -> Result<(Socket, AnswerText), DialError> {
+    ) -> Result<(Socket, BodyVisibility), DialError> {
         let mut failure = DialError::Resolve(io::ErrorKind::NotFound.into());
         for address in addresses.into_iter().take(ADDRESSES_DIALLED_MAX) {
             match proxy.connect(&*self.network, &address.to_string()).await {
-                Ok(socket) => return Ok((socket, self.policy.answer_text(address.ip()))),
+                Ok(socket) => return Ok((socket, self.policy.body_visibility(address.ip()))),
                 Err(error) => failure = error.into(),
             }
         }

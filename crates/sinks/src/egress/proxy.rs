@@ -49,7 +49,7 @@ pub(crate) enum ProxyError {
     #[error("the operator's proxy could not reach the destination ({0})")]
     NotReached(StatusCode),
     #[error("the operator's proxy denied access to the destination ({0})")]
-    Refused(StatusCode),
+    Denied(StatusCode),
 }
 
 impl EgressProxy {
@@ -114,7 +114,7 @@ impl EgressProxy {
             status if status.is_success() => Ok(socket),
             status @ StatusCode::PROXY_AUTHENTICATION_REQUIRED => Err(ProxyError::Credentials(status)),
             status if status.is_server_error() => Err(ProxyError::NotReached(status)),
-            status => Err(ProxyError::Refused(status)),
+            status => Err(ProxyError::Denied(status)),
         }
     }
 

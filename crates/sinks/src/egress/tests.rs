@@ -4,7 +4,7 @@ fn allows(policy: &EgressPolicy, address: &str) -> bool {
     policy.allows(address.parse().unwrap_or_else(|_| panic!("{address} is an address")))
 }
 
-/// First and last address of each network that is not public, and the public addresses beside the network.
+/// First and last address of each network that is not public, and the public addresses adjacent to the network.
 #[test]
 fn boundaries_of_forbidden_networks_are_exact() {
     let policy = EgressPolicy::default();
@@ -128,7 +128,7 @@ fn operator_can_allow_networks_but_never_metadata_services() {
         "fd20:ce::254",
         "fd00:42::42",
     ] {
-        assert!(!allows(&open, metadata), "{metadata} hands out credentials");
+        assert!(!allows(&open, metadata), "{metadata} serves credentials");
     }
     let one = EgressPolicy { allow_cidrs: vec!["10.1.0.0/16".parse().unwrap()], ..EgressPolicy::default() };
     assert!(allows(&one, "10.1.2.3") && allows(&one, "::ffff:10.1.2.3"));
@@ -153,19 +153,19 @@ fn private_network_responses_are_hidden_by_default() {
         allow_loopback: true,
         ..EgressPolicy::default()
     };
-    let shown = EgressPolicy { show_private_answers: true, ..policy.clone() };
+    let shown = EgressPolicy { show_private_responses: true, ..policy.clone() };
     for (address, text) in [
-        ("1.1.1.1", AnswerText::Shown),
-        ("2606:4700::1111", AnswerText::Shown),
-        ("10.1.2.3", AnswerText::Hidden),
-        ("::ffff:10.1.2.3", AnswerText::Hidden),
-        ("127.0.0.1", AnswerText::Hidden),
-        ("::1", AnswerText::Hidden),
-        ("8.8.8.8", AnswerText::Hidden),
+        ("1.1.1.1", BodyVisibility::Shown),
+        ("2606:4700::1111", BodyVisibility::Shown),
+        ("10.1.2.3", BodyVisibility::Hidden),
+        ("::ffff:10.1.2.3", BodyVisibility::Hidden),
+        ("127.0.0.1", BodyVisibility::Hidden),
+        ("::1", BodyVisibility::Hidden),
+        ("8.8.8.8", BodyVisibility::Hidden),
     ] {
         let address = address.parse().unwrap();
-        assert_eq!(policy.answer_text(address), text, "{address}");
-        assert_eq!(shown.answer_text(address), AnswerText::Shown, "{address}");
+        assert_eq!(policy.body_visibility(address), text, "{address}");
+        assert_eq!(shown.body_visibility(address), BodyVisibility::Shown, "{address}");
     }
 }
 

@@ -16,7 +16,7 @@ const SESSIONS_MAX: usize = 8;
 #[derive(Default)]
 pub(crate) struct TlsCredentials {
     /// The CA certificates to trust instead of the system roots.
-    pub(crate) authorities: Option<RootCertStore>,
+    pub(crate) ca_roots: Option<RootCertStore>,
     /// The client certificate to present if the receiver requests one.
     pub(crate) client: Option<CertifiedKey>,
 }
@@ -48,11 +48,11 @@ impl SystemRoots {
     /// Returns the TLS configuration for a sink. It trusts the system roots unless the sink has its own CA
     /// certificates.
     pub(crate) fn client(&self, credentials: TlsCredentials) -> Arc<ClientConfig> {
-        let TlsCredentials { authorities, client } = credentials;
-        if authorities.is_none() && client.is_none() {
+        let TlsCredentials { ca_roots, client } = credentials;
+        if ca_roots.is_none() && client.is_none() {
             return self.shared.clone();
         }
-        let roots = authorities.map_or_else(|| self.roots.clone(), Arc::new);
+        let roots = ca_roots.map_or_else(|| self.roots.clone(), Arc::new);
         let builder = builder().with_root_certificates(roots);
         let mut config = match client {
             Some(certificate) => {

@@ -27,7 +27,7 @@ use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 use super::burst::Burst;
 use crate::{
     Failure, MaySend,
-    egress::{AccountBudget, AnswerText, ConnectionPermit, Connector, DialError, OpenConnection},
+    egress::{AccountBudget, BodyVisibility, ConnectionPermit, Connector, DialError, OpenConnection},
 };
 
 /// The idle timeout. Many servers close idle connections after 5 s, so staying below that avoids most races with a
@@ -41,7 +41,7 @@ const BUFFER_BYTES_MAX: usize = 16 * 1024;
 
 pub(super) struct PooledConnection {
     requests: SendRequest<Full<Bytes>>,
-    pub(super) answer_text: AnswerText,
+    pub(super) body_visibility: BodyVisibility,
 }
 
 /// A permit for one connection. The connection counts as part of the pool even before it is dialled.
@@ -232,7 +232,7 @@ impl Pool {
 
     async fn connect(&self, permit: DialPermit, deadline: Instant) -> Result<PooledConnection, RequestError> {
         let limit = deadline.saturating_duration_since(Instant::now());
-        let OpenConnection { stream, answer_text } = self.connector.connect(&self.origin, limit).await?;
+        let OpenConnection { stream, body_visibility } = self.connector.connect(&self.origin, limit).await?;
         let (requests, driver) = http1::Builder::new()
             .max_buf_size(BUFFER_BYTES_MAX)
             .handshake(TokioIo::new(stream))
@@ -245,7 +245,7 @@ impl Pool {
             // The driver has closed the socket.
             drop(permit);
         });
-        Ok(PooledConnection { requests, answer_text })
+        Ok(PooledConnection { requests, body_visibility })
     }
 }
 

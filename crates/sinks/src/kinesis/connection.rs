@@ -30,7 +30,7 @@ use url::Host;
 use super::arn::{StreamArn, role_partition};
 use crate::{
     ConfigError, EgressPolicy,
-    egress::{AccountBudget, AnswerText, EgressProxy, SystemNetwork, parse_url, resolve},
+    egress::{AccountBudget, BodyVisibility, EgressProxy, SystemNetwork, parse_url, resolve},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -71,7 +71,7 @@ struct EndpointPrivacy(Arc<AtomicBool>);
 
 impl EndpointPrivacy {
     fn note(&self, policy: &EgressPolicy, address: IpAddr) {
-        if policy.answer_text(address) == AnswerText::Hidden {
+        if policy.body_visibility(address) == BodyVisibility::Hidden {
             self.0.store(true, Ordering::Release);
         }
     }
@@ -115,10 +115,10 @@ impl StreamAccess {
     }
 
     /// Returns whether the sink's owner may see the responses received so far.
-    pub(super) fn answer_text(&self) -> AnswerText {
+    pub(super) fn body_visibility(&self) -> BodyVisibility {
         match &self.endpoint {
-            Some(endpoint) if endpoint.privacy.0.load(Ordering::Acquire) => AnswerText::Hidden,
-            _ => AnswerText::Shown,
+            Some(endpoint) if endpoint.privacy.0.load(Ordering::Acquire) => BodyVisibility::Hidden,
+            _ => BodyVisibility::Shown,
         }
     }
 

@@ -1,6 +1,6 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use fanfare_environment::Environment;
-use fanfare_testkit::{Answer, ReceivedRequest, Receiver, response_with};
+use fanfare_testkit::{ReceivedRequest, Receiver, TestResponse, response_with};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -40,7 +40,7 @@ fn dev() -> EgressPolicy {
         allow_http: true,
         allow_loopback: true,
         allow_node_credentials: true,
-        show_private_answers: true,
+        show_private_responses: true,
         ..EgressPolicy::default()
     }
 }
@@ -51,12 +51,12 @@ fn sink(config: &KinesisSink, policy: &EgressPolicy) -> Kinesis {
     Kinesis { access, client: OnceCell::new(), budget: fixture::budget(), timeout: TIMEOUT }
 }
 
-/// A service that answers `PutRecords`. `failing` gives the error code of an event by its id.
+/// A service that handles `PutRecords`. `failing` gives the error code of an event by its id.
 async fn service(failing: impl Fn(&str) -> Option<&'static str> + Send + Sync + 'static) -> Receiver {
     Receiver::start(move |seen| put_records(seen, &failing)).await
 }
 
-fn put_records(seen: &ReceivedRequest, failing: &impl Fn(&str) -> Option<&'static str>) -> Answer {
+fn put_records(seen: &ReceivedRequest, failing: &impl Fn(&str) -> Option<&'static str>) -> TestResponse {
     assert_eq!(seen.headers["x-amz-target"], "Kinesis_20131202.PutRecords");
     let results: Vec<Value> = records(seen)
         .iter()
@@ -185,11 +185,11 @@ async fn rejected_request_has_one_outcome_for_all_records() {
 
 #[tokio::test]
 async fn private_endpoint_errors_are_hidden_from_the_owner() {
-    let refusal = json!({"__type": "Secret", "message": "of the network"}).to_string();
-    let refusing = Receiver::start(move |_| response_with(400, refusal.clone())).await;
+    let error_body = json!({"__type": "Secret", "message": "of the network"}).to_string();
+    let rejecting = Receiver::start(move |_| response_with(400, error_body.clone())).await;
     let partial = service(|_| Some("Secret")).await;
-    let private = EgressPolicy { show_private_answers: false, ..dev() };
-    for service in [refusing, partial] {
+    let private = EgressPolicy { show_private_responses: false, ..dev() };
+    for service in [rejecting, partial] {
         for host in ["127.0.0.1", "localhost"] {
             let endpoint = config(&format!("http://{host}:{}", service.address().port()));
             let outcomes = sink(&endpoint, &private).attempt(vec![delivery(1)], &always).await;
@@ -225,7 +225,7 @@ async fn endpoint_that_resolves_to_a_forbidden_address_is_not_dialled() {
 
 #[tokio::test]
 async fn service_is_reached_through_the_operators_proxy() {
-    let proxy = Proxy::answering("HTTP/1.1 403 No").await;
+    let proxy = Proxy::with_status_line("HTTP/1.1 403 No").await;
     let policy = EgressPolicy { proxy: Some(EgressProxy::new(&proxy.url()).unwrap()), ..dev() };
     let chosen = config("https://example.com").check(&policy).unwrap_err();
     assert_eq!(chosen.field, "kinesis.endpoint_override");
@@ -329,13 +329,13 @@ async fn node_credentials_are_used_only_if_the_operator_allows_it() {
     let error = roleless.check(&closed).unwrap_err();
     assert_eq!(error.field, "kinesis.role_arn");
     assert!(error.problem.contains("sinks.kinesis.allow_node_credentials"), "{}", error.problem);
-    // A configuration that was stored while the operator allowed it is refused when the sink is built.
+    // A configuration that was stored while the operator allowed it is rejected when the sink is built.
     let stored = crate::settings::encode(KindSettings::Kinesis(roleless.clone()));
-    let refused = Factory::new(closed.clone(), Environment::system())
+    let error = Factory::new(closed.clone(), Environment::system())
         .build(fixture::ACCOUNT, &stored, TIMEOUT)
         .map(drop)
         .unwrap_err();
-    assert_eq!(refused.field, "kinesis.role_arn");
+    assert_eq!(error.field, "kinesis.role_arn");
     let with_role = KinesisSink { role_arn: ROLE.to_owned(), ..roleless };
     assert_eq!(with_role.check(&closed), Ok(()));
     assert!(Factory::new(dev(), Environment::system()).build(fixture::ACCOUNT, &stored, TIMEOUT).is_ok());

@@ -35,7 +35,7 @@ fn split(text: &str, separator: char) -> (&str, Option<&str>) {
 fn with_masked_user_info(url: &str) -> String {
     let after_scheme = url.find(':').map_or(0, |colon| colon + 1);
     // As receivers of URLs do: any number of slashes of either kind.
-    let is_slash = |letter| matches!(letter, '/' | '\\');
+    let is_slash = |character| matches!(character, '/' | '\\');
     let host = url.len() - url[after_scheme..].trim_start_matches(is_slash).len();
     let authority = &url[host..];
     let authority = &authority[..authority.find(is_slash).unwrap_or(authority.len())];

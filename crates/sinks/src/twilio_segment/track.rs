@@ -43,20 +43,20 @@ struct TrackContext<'a> {
 /// # Errors
 /// Fails if Segment would drop the call because it is too large, has no user, or its data is not an object.
 pub(super) fn encode(delivery: &Delivery, user_id_pointer: Option<&str>) -> Result<String, Failure> {
-    let unfit = |message: &str| Failure::new(Failure::ENCODING, message);
+    let encoding_failure = |message: &str| Failure::new(Failure::ENCODING, message);
     let mut json = Vec::new();
     let event = write_json(&mut json, delivery)?;
     let mut members: JsonMembers<'_> =
-        serde_json::from_slice(&json).map_err(|error| unfit(&error.to_string()))?;
+        serde_json::from_slice(&json).map_err(|error| encoding_failure(&error.to_string()))?;
     let properties = members.remove("data");
     if members.contains_key("data_base64") || properties.is_some_and(|data| !data.get().starts_with('{')) {
-        return Err(unfit("the event data must be a JSON object to be sent as Track properties"));
+        return Err(encoding_failure("the event data must be a JSON object to be sent as Track properties"));
     }
     let user = match (user_id_pointer, event.text_attribute("subject")) {
         (Some(pointer), _) => {
             let id = properties.and_then(|data| user_id(data, pointer));
             TrackedUser::UserId(
-                id.ok_or_else(|| unfit(&format!("the event data has no user ID at {pointer}")))?,
+                id.ok_or_else(|| encoding_failure(&format!("the event data has no user ID at {pointer}")))?,
             )
         }
         (None, Some(subject)) => TrackedUser::UserId(subject.to_owned()),

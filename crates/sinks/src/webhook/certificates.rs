@@ -13,7 +13,7 @@ use rustls::{
 
 use crate::{ConfigError, Failure, egress::TlsCredentials};
 
-const AUTHORITIES: &str = "webhook.ca_certificates";
+const CA_CERTIFICATES: &str = "webhook.ca_certificates";
 const CERTIFICATE: &str = "webhook.client_certificate";
 const KEY: &str = "webhook.client_key";
 
@@ -21,15 +21,15 @@ const KEY: &str = "webhook.client_key";
 pub(super) fn credentials(config: &WebhookSink, origin: &Uri) -> Result<TlsCredentials, ConfigError> {
     let is_plain = origin.scheme_str() == Some("http");
     for (field, is_given) in [
-        (AUTHORITIES, !config.ca_certificates.is_empty()),
+        (CA_CERTIFICATES, !config.ca_certificates.is_empty()),
         (CERTIFICATE, !config.client_certificate.is_empty()),
     ] {
         if is_given && is_plain {
             return Err(ConfigError::new(field, "requires https, but the destination uses plain http"));
         }
     }
-    let authorities = (!config.ca_certificates.is_empty()).then(|| authorities(&config.ca_certificates));
-    Ok(TlsCredentials { authorities: authorities.transpose()?, client: client_identity(config)? })
+    let ca_roots = (!config.ca_certificates.is_empty()).then(|| ca_roots(&config.ca_certificates));
+    Ok(TlsCredentials { ca_roots: ca_roots.transpose()?, client: client_identity(config)? })
 }
 
 /// Returns the time when the client certificate expires, or `None` if there is no certificate.
@@ -58,13 +58,13 @@ pub(super) fn expired(expires: Option<Timestamp>, now_ms: u64) -> Option<Failure
     Some(Failure::new(Failure::TLS, &message))
 }
 
-fn authorities(pem: &str) -> Result<RootCertStore, ConfigError> {
+fn ca_roots(pem: &str) -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(AUTHORITIES, pem)? {
+    for certificate in certificates(CA_CERTIFICATES, pem)? {
         roots.add(certificate).map_err(|error| {
             let problem =
                 format!("has a certificate that cannot be trusted ({error}): use X.509 v3 certificates");
-            ConfigError::new(AUTHORITIES, problem)
+            ConfigError::new(CA_CERTIFICATES, problem)
         })?;
     }
     Ok(roots)
@@ -169,7 +169,10 @@ mod tests {
             let certificate = parameters.self_signed(&key).unwrap();
             assert_eq!(not_after(certificate.der()), Some(Timestamp(seconds * 1_000)), "{year}");
             let der = certificate.der();
-            assert!((0..der.len()).all(|end| not_after(&der[..end]).is_none()), "a part is no certificate");
+            assert!(
+                (0..der.len()).all(|end| not_after(&der[..end]).is_none()),
+                "a fragment is not a certificate"
+            );
         }
     }
 }

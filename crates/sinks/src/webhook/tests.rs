@@ -73,7 +73,7 @@ fn dev() -> EgressPolicy {
     EgressPolicy {
         allow_http: true,
         allow_loopback: true,
-        show_private_answers: true,
+        show_private_responses: true,
         ..EgressPolicy::default()
     }
 }
@@ -143,7 +143,7 @@ fn why(outcome: &Outcome) -> &Failure {
 
 #[tokio::test]
 async fn single_event_arrives_as_one_signed_object() {
-    let receiver = Receiver::answering(202).await;
+    let receiver = Receiver::with_status(202).await;
     assert_eq!(attempt_one(&sink(&config(&receiver.url()))).await, Outcome::Delivered { status: 202 });
     let seen = receiver.last_request();
     assert_eq!((seen.method, seen.target.as_str()), (Method::POST, "/hook"));
@@ -162,7 +162,7 @@ async fn single_event_arrives_as_one_signed_object() {
 
 #[tokio::test]
 async fn may_send_is_checked_after_connecting() {
-    let receiver = Receiver::answering(200).await;
+    let receiver = Receiver::with_status(200).await;
     let sink = sink(&config(&receiver.url()));
     assert_eq!(sink.attempt(vec![fixture::delivery(1)], &|| false).await, [Outcome::Withheld]);
     assert_eq!(attempt_one(&sink).await, Outcome::OK);
@@ -174,7 +174,7 @@ async fn may_send_is_checked_after_connecting() {
 #[tokio::test]
 async fn previous_secret_also_signs_until_it_expires() {
     const OLD: &str = "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD";
-    let receiver = Receiver::answering(200).await;
+    let receiver = Receiver::with_status(200).await;
     let now = Environment::system().clock().unix_ms();
     for (expires, signatures) in [(now + 60_000, 2), (now - 60_000, 1)] {
         let previous_secret_expire_time =
@@ -196,7 +196,7 @@ async fn previous_secret_also_signs_until_it_expires() {
 
 #[tokio::test]
 async fn signature_time_is_that_of_the_environment() {
-    let receiver = Receiver::answering(200).await;
+    let receiver = Receiver::with_status(200).await;
     let policy = Arc::new(dev());
     let clock = Environment::simulated(&Simulation::new(1)).clock().clone();
     let started_seconds = clock.unix_ms() / 1_000;
@@ -215,7 +215,7 @@ async fn signature_time_is_that_of_the_environment() {
 
 #[tokio::test]
 async fn batch_arrives_as_one_signed_array_in_order() {
-    let receiver = Receiver::answering(200).await;
+    let receiver = Receiver::with_status(200).await;
     let config = WebhookSink {
         batch_events: true,
         batch_events_max: 10,
@@ -223,7 +223,7 @@ async fn batch_arrives_as_one_signed_array_in_order() {
         ..config(&receiver.url())
     };
     let sink = sink(&config);
-    assert_eq!(sink.abilities().batch_events_max, 10);
+    assert_eq!(sink.capabilities().batch_events_max, 10);
     let unencodable = EventBuilder::new("bad", "/orders", "t").text("Upper", "x").delivery();
     let events = vec![unencodable, fixture::delivery(1), fixture::delivery(2)];
     let outcomes = sink.attempt(events, &always).await;
@@ -242,7 +242,7 @@ async fn batch_arrives_as_one_signed_array_in_order() {
 
 #[tokio::test]
 async fn attempt_without_encodable_events_makes_no_request() {
-    let receiver = Receiver::answering(200).await;
+    let receiver = Receiver::with_status(200).await;
     let batch = sink(&WebhookSink { batch_events: true, batch_events_max: 2, ..config(&receiver.url()) });
     assert!(batch.attempt(vec![], &always).await.is_empty());
     let unencodable = EventBuilder::new("bad", "/orders", "t").text("Upper", "x").delivery();
@@ -255,7 +255,7 @@ async fn attempt_without_encodable_events_makes_no_request() {
 
 #[tokio::test]
 async fn sink_with_a_twilio_token_sends_requests_like_twilio() {
-    let receiver = Receiver::answering(200).await;
+    let receiver = Receiver::with_status(200).await;
     let url = format!("http://us%40er:p%3Aw@{}/hook?a=1", receiver.address());
     let token = "0123456789abcdef0123456789abcdef";
     let config = WebhookSink { twilio_auth_token: Some(token.to_owned()), ..config(&url) };
@@ -274,7 +274,7 @@ async fn sink_with_a_twilio_token_sends_requests_like_twilio() {
 
 #[tokio::test]
 async fn next_auth_token_signs_once_it_takes_effect() {
-    let receiver = Receiver::answering(200).await;
+    let receiver = Receiver::with_status(200).await;
     let now = Environment::system().clock().unix_ms();
     let secret = |text: &str| Secret::new(text.to_owned());
     for (since, signing) in [(now + 60_000, "old"), (now - 60_000, "new")] {
@@ -298,7 +298,7 @@ async fn next_auth_token_signs_once_it_takes_effect() {
 
 #[tokio::test]
 async fn redirects_are_not_followed() {
-    let target = Receiver::answering(200).await;
+    let target = Receiver::with_status(200).await;
     let location = target.url();
     for status in [301, 302, 303, 307, 308] {
         let location = location.clone();
@@ -336,7 +336,7 @@ async fn private_address_responses_are_hidden_from_the_owner() {
     let named = format!("http://localhost:{}/", receiver.address().port());
     let loopback = vec!["127.0.0.0/8".parse().unwrap(), "::1/128".parse().unwrap()];
     for policy in [
-        EgressPolicy { show_private_answers: false, ..dev() },
+        EgressPolicy { show_private_responses: false, ..dev() },
         EgressPolicy { allow_http: true, allow_cidrs: loopback, ..EgressPolicy::default() },
     ] {
         for destination in [receiver.url(), named.clone()] {
@@ -356,7 +356,7 @@ async fn private_address_responses_are_hidden_from_the_owner() {
 
 #[tokio::test]
 async fn connection_is_reused_only_after_a_complete_response() {
-    let receiver = Receiver::answering(200).await;
+    let receiver = Receiver::with_status(200).await;
     let sink = sink(&config(&receiver.url()));
     for _ in 0..20 {
         assert_eq!(attempt_one(&sink).await, Outcome::OK);
@@ -372,7 +372,7 @@ async fn connection_is_reused_only_after_a_complete_response() {
     .await;
     let sink = sink_under(&config(&endless.url()), dev());
     for requests in 1..=3 {
-        assert_eq!(attempt_one(&sink).await, Outcome::OK, "the head already said so");
+        assert_eq!(attempt_one(&sink).await, Outcome::OK, "the response head already reported success");
         assert_eq!(endless.connections(), requests);
     }
 }
@@ -430,14 +430,14 @@ struct RawServer {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// Close after the answer.
+    /// Close after the response.
     Close,
     /// Leave that to the client.
     Wait,
 }
 
-/// For each connection: reads some of the request, writes `answer`, and ends as told.
-async fn raw_server(answer: &'static [u8], end: End) -> (SocketAddr, RawServer) {
+/// For each connection: reads some of the request, writes `response`, and ends as `end` specifies.
+async fn raw_server(response: &'static [u8], end: End) -> (SocketAddr, RawServer) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (ended, ended_seen) = watch::channel(0);
@@ -445,8 +445,8 @@ async fn raw_server(answer: &'static [u8], end: End) -> (SocketAddr, RawServer) 
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut request = [0; 64 * 1024];
-            assert!(stream.read(&mut request).await.unwrap() > 0, "the client said nothing");
-            stream.write_all(answer).await.unwrap();
+            assert!(stream.read(&mut request).await.unwrap() > 0, "the client sent nothing");
+            stream.write_all(response).await.unwrap();
             if end == End::Wait {
                 // An error is an end too: the client may drop what we still send.
                 while stream.read(&mut request).await.is_ok_and(|read| read > 0) {}
@@ -461,7 +461,7 @@ async fn raw_server(answer: &'static [u8], end: End) -> (SocketAddr, RawServer) 
 async fn each_kind_of_failure_has_its_class() {
     let huge_head: &[u8] =
         Box::leak(format!("HTTP/1.1 200 OK\r\nx: {}\r\n\r\n", "x".repeat(40_000)).into_bytes().into());
-    for (answer, end, class, down) in [
+    for (response, end, class, down) in [
         (&b""[..], End::Wait, Failure::TIMEOUT, false),
         (b"HTTP/1.1 200 OK\r\n", End::Wait, Failure::TIMEOUT, false),
         (b"", End::Close, Failure::CONNECTION_LOST, false),
@@ -469,14 +469,14 @@ async fn each_kind_of_failure_has_its_class() {
         (b"SSH-2.0-OpenSSH_9.9\r\n\r\n", End::Wait, Failure::PROTOCOL, true),
         (huge_head, End::Wait, Failure::PROTOCOL, true),
     ] {
-        let (address, _serving) = raw_server(answer, end).await;
+        let (address, _serving) = raw_server(response, end).await;
         let config = config(&format!("http://{address}/"));
         let outcome = attempt_one(&timed_sink(&config, 300)).await;
         assert_eq!(
             why(&outcome).class,
             class,
             "{:?}",
-            String::from_utf8_lossy(&answer[..answer.len().min(30)])
+            String::from_utf8_lossy(&response[..response.len().min(30)])
         );
         assert_eq!(matches!(outcome, Outcome::SinkDown { .. }), down, "{class}");
     }
@@ -499,7 +499,7 @@ async fn sink_is_down_without_a_connection() {
 
 #[tokio::test]
 async fn name_that_resolves_to_a_forbidden_address_is_not_dialled() {
-    let receiver = Receiver::answering(200).await;
+    let receiver = Receiver::with_status(200).await;
     let public_only = EgressPolicy { allow_loopback: false, ..dev() };
     let destination = config(&format!("http://localhost:{}/", receiver.address().port()));
     let outcome = attempt_one(&sink_under(&destination, public_only)).await;
@@ -512,7 +512,7 @@ async fn name_that_resolves_to_a_forbidden_address_is_not_dialled() {
 
 #[tokio::test]
 async fn literal_address_is_checked_again_when_dialled() {
-    let receiver = Receiver::answering(200).await;
+    let receiver = Receiver::with_status(200).await;
     let policy = Arc::new(EgressPolicy { allow_loopback: false, ..dev() });
     let checked_under_another_policy =
         webhook(&config(&receiver.url()), &dev(), Connector::without_roots(policy, fixture::budget()));
@@ -527,7 +527,7 @@ async fn dropping_an_attempt_ends_its_connection() {
     let attempt = attempt_one(&sink);
     let mut stream = tokio::select! {
         accepted = listener.accept() => accepted.unwrap().0,
-        _ = attempt => panic!("an outcome without an answer"),
+        _ = attempt => panic!("an outcome without a response"),
     };
     let mut rest = Vec::new();
     tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut rest)).await.unwrap().unwrap();
@@ -588,14 +588,14 @@ fn wire_head(delivery: Delivery) -> String {
         };
         tokio::select! {
             head = receive => head,
-            outcomes = sink.attempt(vec![delivery], &always) => panic!("an outcome without an answer: {outcomes:?}"),
+            outcomes = sink.attempt(vec![delivery], &always) => panic!("an outcome without a response: {outcomes:?}"),
         }
     })
 }
 
 #[tokio::test]
 async fn get_sends_a_signed_query_and_custom_headers() {
-    let receiver = Receiver::answering(200).await;
+    let receiver = Receiver::with_status(200).await;
     let headers = vec![WebhookHeader { name: "x-tenant".to_owned(), value: "acme".to_owned() }];
     let config = WebhookSink {
         method: WebhookMethod::Get.into(),

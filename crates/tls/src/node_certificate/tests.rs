@@ -1,7 +1,7 @@
 use std::{fs, os::unix::fs::symlink, path::Path};
 
 use fanfare_environment::ManualClock;
-use fanfare_testkit::{Authority, PemCertificate, eventually};
+use fanfare_testkit::{CertificateAuthority, PemCertificate, eventually};
 use tempfile::TempDir;
 use tokio_util::task::TaskTracker;
 
@@ -13,14 +13,14 @@ fn at(text: &str) -> Environment {
     Environment::system().with_clock(Arc::new(clock))
 }
 
-fn write(folder: &Path, pem: &PemCertificate) {
-    fs::create_dir_all(folder).unwrap();
-    fs::write(folder.join("tls.crt"), &pem.certificate).unwrap();
-    fs::write(folder.join("tls.key"), &pem.private_key).unwrap();
+fn write(dir: &Path, pem: &PemCertificate) {
+    fs::create_dir_all(dir).unwrap();
+    fs::write(dir.join("tls.crt"), &pem.certificate).unwrap();
+    fs::write(dir.join("tls.key"), &pem.private_key).unwrap();
 }
 
-fn files(folder: &Path) -> CertificateFiles {
-    let (certificate, private_key) = (folder.join("tls.crt"), folder.join("tls.key"));
+fn files(dir: &Path) -> CertificateFiles {
+    let (certificate, private_key) = (dir.join("tls.crt"), dir.join("tls.key"));
     CertificateFiles { section: "listen.tls", certificate, private_key }
 }
 
@@ -30,8 +30,8 @@ fn serial(certificate: &NodeCertificate) -> Vec<u8> {
 
 #[test]
 fn error_names_the_setting_the_file_and_the_problem() {
-    let (folder, authority) = (TempDir::new().unwrap(), Authority::new());
-    let (good, other) = (authority.sign_until("a", 2030), authority.sign("a"));
+    let (dir, ca) = (TempDir::new().unwrap(), CertificateAuthority::new());
+    let (good, other) = (ca.sign_until("a", 2030), ca.sign("a"));
     let none = String::new;
     let mismatched = PemCertificate { private_key: other.private_key, ..good.clone() };
     let cases = [
@@ -51,38 +51,38 @@ fn error_names_the_setting_the_file_and_the_problem() {
         ),
     ];
     for (pem, now, rejection) in cases {
-        write(folder.path(), pem);
-        let loaded = NodeCertificate::load(files(folder.path()), at(now)).map_err(|error| error.to_string());
+        write(dir.path(), pem);
+        let loaded = NodeCertificate::load(files(dir.path()), at(now)).map_err(|error| error.to_string());
         let Some((setting, fault)) = rejection else {
             loaded.unwrap();
             continue;
         };
         let file = if setting == "certificate" { "tls.crt" } else { "tls.key" };
-        let path = folder.path().join(file);
+        let path = dir.path().join(file);
         let text = loaded.unwrap_err();
         assert!(text.starts_with(&format!("listen.tls.{setting} = {}: ", path.display())), "{text}");
         assert!(text.contains(fault), "{text}");
     }
-    fs::remove_file(folder.path().join("tls.key")).unwrap();
-    let error = NodeCertificate::load(files(folder.path()), at("2026-01-01T00:00:00Z")).unwrap_err();
+    fs::remove_file(dir.path().join("tls.key")).unwrap();
+    let error = NodeCertificate::load(files(dir.path()), at("2026-01-01T00:00:00Z")).unwrap_err();
     assert!(error.to_string().contains("tls.key: the file cannot be read: No such file"), "{error}");
 }
 
 #[tokio::test]
 async fn swapped_directory_is_reloaded_and_an_invalid_pair_is_rejected() {
-    let (folder, authority) = (TempDir::new().unwrap(), Authority::new());
-    let [first, second] = ["1", "2"].map(|name| folder.path().join(name));
-    write(&first, &authority.sign("a"));
-    write(&second, &authority.sign("a"));
+    let (dir, ca) = (TempDir::new().unwrap(), CertificateAuthority::new());
+    let [first, second] = ["1", "2"].map(|name| dir.path().join(name));
+    write(&first, &ca.sign("a"));
+    write(&second, &ca.sign("a"));
     // Mimic a Kubernetes secret mount, where the files are behind a symlink that is swapped on update.
-    let current = folder.path().join("current");
+    let current = dir.path().join("current");
     symlink(&first, &current).unwrap();
     let certificate = Arc::new(NodeCertificate::load(files(&current), Environment::system()).unwrap());
     let before = serial(&certificate);
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
     tasks.spawn(certificate.clone().keep_current(stop.clone()));
 
-    let staged = folder.path().join("staged");
+    let staged = dir.path().join("staged");
     symlink(&second, &staged).unwrap();
     fs::rename(&staged, &current).unwrap();
     certificate.reload();
@@ -96,7 +96,7 @@ async fn swapped_directory_is_reloaded_and_an_invalid_pair_is_rejected() {
     tasks.wait().await;
 
     let in_use = serial(&certificate);
-    fs::write(second.join("tls.key"), authority.sign("a").private_key).unwrap();
+    fs::write(second.join("tls.key"), ca.sign("a").private_key).unwrap();
     let rejection = certificate.replace(certificate.files.read()).unwrap_err();
     assert!(rejection.to_string().contains("does not match the certificate"), "{rejection}");
     fs::remove_file(&current).unwrap();
@@ -106,8 +106,8 @@ async fn swapped_directory_is_reloaded_and_an_invalid_pair_is_rejected() {
 
 #[test]
 fn invalid_pair_is_logged_once_and_not_during_rotation() {
-    let folder = TempDir::new().unwrap();
-    let missing = || files(folder.path()).read().map(|_| true);
+    let dir = TempDir::new().unwrap();
+    let missing = || files(dir.path()).read().map(|_| true);
     let logged = |notice: Option<Notice>| matches!(notice, Some(Notice::Rejected(_)));
     let mut renewal = Renewal::default();
     assert!(

@@ -13,44 +13,44 @@ const FAILURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fails a write, a sync or any other operation with EIO. Restarts the node if it exits as a result.
 pub(super) async fn fail_call(injector: &Injector<'_>) -> anyhow::Result<bool> {
-    let (place, _) = injector.victim().await;
-    let (cluster, life) = (injector.cluster, injector.life(place));
-    let (memory, before) = (life.disk.memory(), life.disk.failures());
-    let passing = cluster.world.dice.below(60);
-    cluster.damage_begins(life.number);
-    match cluster.world.dice.below(3) {
+    let (member_index, _) = injector.victim().await;
+    let (cluster, incarnation) = (injector.cluster, injector.incarnation(member_index));
+    let (memory, before) = (incarnation.disk.memory(), incarnation.disk.failures());
+    let passing = cluster.world.rng.below(60);
+    cluster.damage_begins(incarnation.number);
+    match cluster.world.rng.below(3) {
         0 => memory.fail_write(passing, Failure::Io),
         1 => memory.fail_sync(passing, Failure::Io),
         _ => memory.fail_call(passing, Failure::Io),
     }
-    match timeout(FAILURE_TIMEOUT, life.power.off()).await {
-        Ok(end) => restart(injector, place, end).await?,
+    match timeout(FAILURE_TIMEOUT, incarnation.power.off()).await {
+        Ok(end) => restart(injector, member_index, end).await?,
         // Restart the node to clear the pending error, which would otherwise occur during a later fault.
-        Err(_) if memory.has_fault() => restart(injector, place, End::Kill).await?,
+        Err(_) if memory.has_fault() => restart(injector, member_index, End::Kill).await?,
         Err(_) => {}
     }
     injector.wait_for_repair("the node did not recover from an I/O error").await?;
     cluster.damage_ends();
-    Ok(life.disk.failures() > before)
+    Ok(incarnation.disk.failures() > before)
 }
 
 /// Leaves the disk almost full for a while. Restarts the node if it exits as a result.
 pub(super) async fn fill(injector: &Injector<'_>) -> anyhow::Result<bool> {
-    let (place, _) = injector.victim().await;
-    let (world, life) = (&injector.cluster.world, injector.life(place));
-    let failures = || life.disk.failures() + world.calls.lock().refused_for_full_disk;
+    let (member_index, _) = injector.victim().await;
+    let (world, incarnation) = (&injector.cluster.world, injector.incarnation(member_index));
+    let failures = || incarnation.disk.failures() + world.calls.lock().rejected_for_full_disk;
     let before = failures();
-    life.disk.memory().leave_free(world.dice.between(1 << 10, 128 << 10));
-    let ended = timeout(Duration::from_millis(world.dice.between(500, 4_000)), life.power.off()).await;
-    life.disk.memory().leave_free(1 << 40);
+    incarnation.disk.memory().leave_free(world.rng.between(1 << 10, 128 << 10));
+    let ended = timeout(Duration::from_millis(world.rng.between(500, 4_000)), incarnation.power.off()).await;
+    incarnation.disk.memory().leave_free(1 << 40);
     if let Ok(end) = ended {
-        restart(injector, place, end).await?;
+        restart(injector, member_index, end).await?;
     }
     Ok(failures() > before)
 }
 
-async fn restart(injector: &Injector<'_>, place: usize, end: End) -> anyhow::Result<()> {
-    let member = &injector.cluster.members[place];
+async fn restart(injector: &Injector<'_>, member_index: usize, end: End) -> anyhow::Result<()> {
+    let member = &injector.cluster.members[member_index];
     member.end(injector.cluster, end).await?;
     injector.pause(10, 2_000).await;
     injector.start(&[member]).await
@@ -60,14 +60,15 @@ async fn restart(injector: &Injector<'_>, place: usize, end: End) -> anyhow::Res
 pub(super) async fn slow_down(injector: &Injector<'_>) -> bool {
     let (first, _) = injector.victim().await;
     let (cluster, began) = (injector.cluster, Instant::now());
-    let count = if cluster.world.dice.chance(70) { 2 } else { 1 };
-    let lives: Vec<_> =
-        (first..first + count).map(|place| injector.life(place % cluster.members.len())).collect();
-    for life in &lives {
-        life.simulation.slow_down(Duration::from_millis(cluster.world.dice.between(20, 400)));
+    let count = if cluster.world.rng.chance(70) { 2 } else { 1 };
+    let incarnations: Vec<_> = (first..first + count)
+        .map(|member_index| injector.incarnation(member_index % cluster.members.len()))
+        .collect();
+    for incarnation in &incarnations {
+        incarnation.simulation.slow_down(Duration::from_millis(cluster.world.rng.between(20, 400)));
     }
     injector.pause(500, 4_000).await;
-    lives.iter().for_each(|life| life.simulation.slow_down(Duration::ZERO));
+    incarnations.iter().for_each(|incarnation| incarnation.simulation.slow_down(Duration::ZERO));
     injector.has_late_ack_since(began)
 }
 
@@ -76,7 +77,7 @@ pub(super) async fn damage(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let cluster = injector.cluster;
     let member = cluster.any_member();
     member.end(cluster, End::Kill).await?;
-    let partition = damage::break_newest(&member.machine().disk.lock(), &cluster.world.dice);
+    let partition = damage::break_newest(&member.machine().disk.lock(), &cluster.world.rng);
     cluster.world.trace.add(format_args!("damage of {partition:?} at node {}", member.number()));
     cluster.damage_begins(member.number());
     injector.start(&[member]).await?;

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use super::Injector;
 
 pub(super) async fn cut_off(injector: &Injector<'_>) -> bool {
-    let (place, took_effect) = injector.victim().await;
-    let number = injector.cluster.members[place].number();
+    let (member_index, took_effect) = injector.victim().await;
+    let number = injector.cluster.members[member_index].number();
     injector.others(number).for_each(|other| injector.cluster.network.cut(number, other));
     injector.pause(100, 4_000).await;
     took_effect
@@ -18,10 +18,10 @@ pub(super) async fn cut_off(injector: &Injector<'_>) -> bool {
 /// Drops either all incoming or all outgoing messages of one node.
 pub(super) async fn cut_one_way(injector: &Injector<'_>) -> bool {
     let cluster = injector.cluster;
-    let (place, took_effect) = injector.victim().await;
-    let (number, hears) = (cluster.members[place].number(), cluster.world.dice.chance(50));
+    let (member_index, took_effect) = injector.victim().await;
+    let (number, is_outbound) = (cluster.members[member_index].number(), cluster.world.rng.chance(50));
     for other in injector.others(number) {
-        let (from, to) = if hears { (number, other) } else { (other, number) };
+        let (from, to) = if is_outbound { (number, other) } else { (other, number) };
         cluster.network.cut_one_way(from, to);
     }
     injector.pause(100, 4_000).await;
@@ -30,9 +30,9 @@ pub(super) async fn cut_one_way(injector: &Injector<'_>) -> bool {
 
 /// Isolates a leader until a new one has overwritten the entries that it could not replicate.
 pub(super) async fn leave_uncommitted_tail(injector: &Injector<'_>) -> bool {
-    let (place, _) = injector.victim().await;
+    let (member_index, _) = injector.victim().await;
     let cluster = injector.cluster;
-    let (number, before) = (cluster.members[place].number(), cluster.world.trace.truncations());
+    let (number, before) = (cluster.members[member_index].number(), cluster.world.trace.truncations());
     injector.others(number).for_each(|other| cluster.network.cut(number, other));
     injector.pause(1_300, 2_000).await;
     cluster.network.heal();
@@ -42,12 +42,12 @@ pub(super) async fn leave_uncommitted_tail(injector: &Injector<'_>) -> bool {
 
 /// Delays one node's messages enough to put its lease at risk.
 pub(super) async fn delay(injector: &Injector<'_>) -> bool {
-    let (place, _) = injector.victim().await;
+    let (member_index, _) = injector.victim().await;
     let (cluster, began) = (injector.cluster, Instant::now());
-    let number = cluster.members[place].number();
+    let number = cluster.members[member_index].number();
     for other in injector.others(number) {
         for (from, to) in [(number, other), (other, number)] {
-            let delay = Duration::from_millis(cluster.world.dice.between(20, 300));
+            let delay = Duration::from_millis(cluster.world.rng.between(20, 300));
             cluster.network.disturb(from, to, LinkFaults { delay, ..LinkFaults::default() });
         }
     }
@@ -56,16 +56,16 @@ pub(super) async fn delay(injector: &Injector<'_>) -> bool {
 }
 
 /// Makes all links drop, duplicate, reorder and delay messages.
-pub(super) async fn disturb(injector: &Injector<'_>) -> bool {
+pub(super) async fn make_unreliable(injector: &Injector<'_>) -> bool {
     let cluster = injector.cluster;
-    let dice = &cluster.world.dice;
+    let rng = &cluster.world.rng;
     let links = || cluster.members.iter().flat_map(|from| cluster.members.iter().map(move |to| (from, to)));
     for (from, to) in links() {
         let faults = LinkFaults {
-            delay: Duration::from_millis(dice.below(30)),
-            loses_every: dice.between(5, 60),
-            repeats_every: dice.between(5, 60),
-            swaps_every: dice.between(5, 60),
+            delay: Duration::from_millis(rng.below(30)),
+            loses_every: rng.between(5, 60),
+            repeats_every: rng.between(5, 60),
+            swaps_every: rng.between(5, 60),
             corrupts_snapshots_every: 0,
         };
         cluster.network.disturb(from.number(), to.number(), faults);

@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Injector, REPAIRED_WITHIN, leads, leads_events};
 use crate::{
     cluster::member::Member,
-    disk::{Losses, Moment, SEGMENTS},
+    disk::{CrashPoint, Losses, SEGMENTS},
     node::PARTITIONS,
-    receiver::Mood,
+    receiver::ReceiverMode,
     world::End,
 };
 
@@ -28,8 +28,8 @@ const CLOCK_OFF_MS: u64 = 500;
 /// Kills one or more nodes simultaneously.
 pub(super) async fn kill(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let (first, took_effect) = injector.victim().await;
-    let dice = &injector.cluster.world.dice;
-    let count = if dice.chance(60) { 1 } else { usize::try_from(dice.between(2, 3)).expect("few nodes") };
+    let rng = &injector.cluster.world.rng;
+    let count = if rng.chance(60) { 1 } else { usize::try_from(rng.between(2, 3)).expect("few nodes") };
     crash(injector, first, count, End::Kill).await?;
     Ok(took_effect)
 }
@@ -37,7 +37,7 @@ pub(super) async fn kill(injector: &Injector<'_>) -> anyhow::Result<bool> {
 /// Cuts the power of `count` machines simultaneously, usually just before the first one syncs events.
 pub(super) async fn lose_power(injector: &Injector<'_>, count: usize) -> anyhow::Result<bool> {
     let (first, _) = injector.victim().await;
-    if injector.cluster.world.dice.chance(70) {
+    if injector.cluster.world.rng.chance(70) {
         lose_power_before_sync(injector, first).await;
     }
     let losses = crash(injector, first, count, End::PowerLoss).await?;
@@ -45,16 +45,16 @@ pub(super) async fn lose_power(injector: &Injector<'_>, count: usize) -> anyhow:
 }
 
 pub(super) async fn tear_write(injector: &Injector<'_>) -> anyhow::Result<bool> {
-    let (place, _) = injector.victim().await;
-    injector.life(place).disk.tear_writes();
-    lose_power_before_sync(injector, place).await;
-    Ok(crash(injector, place, 1, End::PowerLoss).await?[0].torn > 0)
+    let (member_index, _) = injector.victim().await;
+    injector.incarnation(member_index).disk.tear_writes();
+    lose_power_before_sync(injector, member_index).await;
+    Ok(crash(injector, member_index, 1, End::PowerLoss).await?[0].torn > 0)
 }
 
-async fn lose_power_before_sync(injector: &Injector<'_>, place: usize) {
-    let (life, passing) = (injector.life(place), injector.cluster.world.dice.below(10));
-    life.disk.end_at(Moment::BeforeSync { part: SEGMENTS, passing }, End::PowerLoss);
-    drop(timeout(SYNC_TIMEOUT, life.power.off()).await);
+async fn lose_power_before_sync(injector: &Injector<'_>, member_index: usize) {
+    let (incarnation, passing) = (injector.incarnation(member_index), injector.cluster.world.rng.below(10));
+    incarnation.disk.end_at(CrashPoint::BeforeSync { part: SEGMENTS, passing }, End::PowerLoss);
+    drop(timeout(SYNC_TIMEOUT, incarnation.power.off()).await);
 }
 
 /// Stops `count` nodes simultaneously, starting at index `first`, and restarts them. Returns what each disk lost.
@@ -71,9 +71,11 @@ async fn crash(injector: &Injector<'_>, first: usize, count: usize, end: End) ->
 
 /// Transfers a partition's leadership to another replica, as `fanfare cluster transfer-leader` does.
 pub(super) async fn transfer(injector: &Injector<'_>) -> anyhow::Result<bool> {
-    let (place, _) = injector.victim().await;
-    let Some(id) = injector.led_with_appends(&injector.cluster.members[place]) else { return Ok(false) };
-    let partition = injector.life(place).node.directory.local(id)?;
+    let (member_index, _) = injector.victim().await;
+    let Some(id) = injector.led_with_appends(&injector.cluster.members[member_index]) else {
+        return Ok(false);
+    };
+    let partition = injector.incarnation(member_index).node.directory.local(id)?;
     // The leader rejects a transfer to itself or to a lagging replica.
     for successor in partition.members().voters {
         if partition.transfer_leadership(successor).await.is_ok() {
@@ -83,7 +85,7 @@ pub(super) async fn transfer(injector: &Injector<'_>) -> anyhow::Result<bool> {
     Ok(false)
 }
 
-pub(super) async fn restart_in_turn(injector: &Injector<'_>) -> anyhow::Result<bool> {
+pub(super) async fn rolling_restart(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let mut has_moved = false;
     for member in &injector.cluster.members {
         has_moved |= leads_events(member);
@@ -98,9 +100,9 @@ pub(super) async fn restart_in_turn(injector: &Injector<'_>) -> anyhow::Result<b
 /// is up to date. Otherwise the vote would be denied for that reason alone.
 pub(super) async fn crash_between(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let cluster = injector.cluster;
-    let dice = &cluster.world.dice;
+    let rng = &cluster.world.rng;
     // The activity partitions are not candidates, because they receive writes even while clients are quiet.
-    let index = u16::try_from(dice.below(4)).expect("a small number");
+    let index = u16::try_from(rng.below(4)).expect("a small number");
     let chosen = if index < PARTITIONS { PartitionId::events(index) } else { PartitionId::dead_letters(0) };
     let Some(leader) = cluster.members.iter().position(|member| leads(member, chosen)) else {
         return Ok(false);
@@ -113,7 +115,7 @@ pub(super) async fn crash_between(injector: &Injector<'_>) -> anyhow::Result<boo
     let took_effect = leads(&cluster.members[leader], chosen);
     let between = &cluster.members[between];
     between.end(cluster, End::Kill).await?;
-    if dice.chance(70) {
+    if rng.chance(70) {
         // Otherwise the leader's next heartbeat would reach the node before the vote request does.
         cluster.network.cut(cluster.members[leader].number(), between.number());
     }
@@ -124,15 +126,15 @@ pub(super) async fn crash_between(injector: &Injector<'_>) -> anyhow::Result<boo
 }
 
 /// Keeps a node down until the others have trimmed the entries that it is missing.
-pub(super) async fn stay_away(injector: &Injector<'_>) -> anyhow::Result<bool> {
+pub(super) async fn long_outage(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let cluster = injector.cluster;
-    let (place, _) = injector.victim().await;
-    let (member, before) = (&cluster.members[place], cluster.world.trace.snapshots());
+    let (member_index, _) = injector.victim().await;
+    let (member, before) = (&cluster.members[member_index], cluster.world.trace.snapshots());
     member.end(cluster, End::PowerLoss).await?;
-    *cluster.mood.lock() = Mood::Well;
+    *cluster.receiver_mode.lock() = ReceiverMode::Healthy;
     injector.pause(9_000, 14_000).await;
     // Add a delay. Otherwise immediate retries would keep simulated time from advancing.
-    let (delay, every) = (Duration::from_millis(1), cluster.world.dice.below(4));
+    let (delay, every) = (Duration::from_millis(1), cluster.world.rng.below(4));
     for other in injector.others(member.number()) {
         let faults = LinkFaults { delay, corrupts_snapshots_every: every, ..LinkFaults::default() };
         cluster.network.disturb(other, member.number(), faults);
@@ -147,16 +149,16 @@ pub(super) async fn stay_away(injector: &Injector<'_>) -> anyhow::Result<bool> {
 /// time, a second node fails while the new one is catching up.
 pub(super) async fn replace(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let cluster = injector.cluster;
-    let (place, _) = injector.victim().await;
-    let lost = &cluster.members[place];
+    let (member_index, _) = injector.victim().await;
+    let lost = &cluster.members[member_index];
     lost.end(cluster, End::PowerLoss).await?;
-    let helper = cluster.members[(place + 1) % cluster.members.len()]
+    let helper = cluster.members[(member_index + 1) % cluster.members.len()]
         .running()
         .context("the other nodes should be running")?;
     let deadline = Instant::now() + REPAIRED_WITHIN;
     let expected = loop {
         let old = BrokerId(lost.number());
-        let replaced = helper.node.catalog.replace_broker(old, &format!("place-{place}")).await;
+        let replaced = helper.node.catalog.replace_broker(old, &format!("place-{member_index}")).await;
         // The change may have been applied even if the response was lost.
         let view = helper.node.catalog.view();
         let expected = view.cluster.brokers.values().find(|broker| !Broker::has_joined(broker));
@@ -171,10 +173,10 @@ pub(super) async fn replace(injector: &Injector<'_>) -> anyhow::Result<bool> {
     };
     lost.replace(expected.0);
     injector.start(&[lost]).await?;
-    if cluster.world.dice.chance(50) {
+    if cluster.world.rng.chance(50) {
         // This loses the quorum temporarily, unless the new node is already a voter.
         injector.pause(0, 600).await;
-        crash(injector, place + 2, 1, End::PowerLoss).await?;
+        crash(injector, member_index + 2, 1, End::PowerLoss).await?;
     }
     injector.wait_for_repair("a lost node was not replaced").await?;
     Ok(true)
@@ -183,20 +185,22 @@ pub(super) async fn replace(injector: &Injector<'_>) -> anyhow::Result<bool> {
 /// Skews one node's wall clock until the next clock fault. The other two clocks are always correct.
 pub(super) async fn jump_clock(injector: &Injector<'_>) -> bool {
     let cluster = injector.cluster;
-    let dice = &cluster.world.dice;
-    let (place, _) = injector.victim().await;
-    let life = injector.life(place);
-    let ms = i64::try_from(dice.between(60_000, 2 * DAY_MS)).expect("a few days");
+    let rng = &cluster.world.rng;
+    let (member_index, _) = injector.victim().await;
+    let incarnation = injector.incarnation(member_index);
+    let ms = i64::try_from(rng.between(60_000, 2 * DAY_MS)).expect("a few days");
     cluster.members.iter().for_each(|member| member.set_clock(0));
-    cluster.members[place].set_clock(if dice.chance(50) { ms } else { -ms });
+    cluster.members[member_index].set_clock(if rng.chance(50) { ms } else { -ms });
     // Nodes compare clocks once a minute, so they may detect the jump immediately or only later.
-    if dice.chance(50) {
+    if rng.chance(50) {
         cluster.compare_clocks();
     }
     injector.pause(200, 1_500).await;
     (0..PARTITIONS).any(|index| {
-        let Ok(partition) = life.node.directory.local(PartitionId::events(index)) else { return false };
-        let wall_ms = life.simulation.clock().unix_ms();
+        let Ok(partition) = incarnation.node.directory.local(PartitionId::events(index)) else {
+            return false;
+        };
+        let wall_ms = incarnation.simulation.clock().unix_ms();
         let leads = matches!(*partition.role().borrow(), Role::Leader { .. });
         leads && partition.now().0.abs_diff(wall_ms) > CLOCK_OFF_MS
     })

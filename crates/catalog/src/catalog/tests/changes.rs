@@ -78,16 +78,16 @@ async fn change_is_visible_when_the_call_returns() {
     assert_eq!(view().sinks[&sink.id], changed);
 
     let wanted = subscription(sink.id, &[("order.paid", Some(2))]);
-    let made = catalog.create_subscription(tenant, wanted, StartAt::Earliest).await.unwrap();
-    assert_eq!((made.epoch, made.revision), (catalog.view().revision, catalog.view().revision));
-    let paused = catalog.set_paused(tenant, made.id, true).await.unwrap();
-    assert!(paused.paused && view().subscriptions[&made.id].paused);
-    assert!(!catalog.set_paused(tenant, made.id, false).await.unwrap().paused);
+    let subscribed = catalog.create_subscription(tenant, wanted, StartAt::Earliest).await.unwrap();
+    assert_eq!((subscribed.epoch, subscribed.revision), (catalog.view().revision, catalog.view().revision));
+    let paused = catalog.set_paused(tenant, subscribed.id, true).await.unwrap();
+    assert!(paused.paused && view().subscriptions[&subscribed.id].paused);
+    assert!(!catalog.set_paused(tenant, subscribed.id, false).await.unwrap().paused);
     let wanted = subscription(sink.id, &[("order.paid", None)]);
-    let updated = catalog.update_subscription(tenant, made.id, wanted, None).await.unwrap();
-    assert_eq!((updated.epoch, updated.types[0].schema_version), (made.epoch, None));
+    let updated = catalog.update_subscription(tenant, subscribed.id, wanted, None).await.unwrap();
+    assert_eq!((updated.epoch, updated.types[0].schema_version), (subscribed.epoch, None));
 
-    catalog.delete_subscription(tenant, made.id).await.unwrap();
+    catalog.delete_subscription(tenant, subscribed.id).await.unwrap();
     catalog.delete_sink(tenant, sink.id).await.unwrap();
     catalog.delete_event_type(tenant, "order.paid").await.unwrap();
     catalog.delete_schema(tenant, "Order").await.unwrap();
@@ -105,19 +105,19 @@ async fn a_tenant_reaches_only_its_own_objects() {
     let other = catalog.create_account("other").await.unwrap();
     let key = new_key();
     catalog.create_key(other.id, &key).await.unwrap();
-    let stranger = catalog.authenticate(key.text.expose()).unwrap();
-    assert_eq!(stranger.account(), other.id);
+    let other_tenant = catalog.authenticate(key.text.expose()).unwrap();
+    assert_eq!(other_tenant.account(), other.id);
 
     let sink = catalog.create_sink(tenant, new_sink("", webhook(""))).await.unwrap();
     catalog.create_event_type(tenant, event_type("order.paid")).await.unwrap();
     let missing = |result: Result<(), ChangeError>| {
         assert!(matches!(result, Err(ChangeError::NotFound { .. })), "{result:?}");
     };
-    missing(catalog.delete_sink(stranger, sink.id).await);
-    missing(catalog.delete_event_type(stranger, "order.paid").await);
+    missing(catalog.delete_sink(other_tenant, sink.id).await);
+    missing(catalog.delete_event_type(other_tenant, "order.paid").await);
     let wanted = subscription(sink.id, &[("order.paid", None)]);
-    let refused = catalog.create_subscription(stranger, wanted, StartAt::Next).await.unwrap_err();
-    assert!(matches!(refused, ChangeError::Invalid { ref field, .. } if field == "subscription.sink_id"));
+    let rejected = catalog.create_subscription(other_tenant, wanted, StartAt::Next).await.unwrap_err();
+    assert!(matches!(rejected, ChangeError::Invalid { ref field, .. } if field == "subscription.sink_id"));
     assert_ne!(catalog.view().account(tenant.account()).unwrap().account.shard, other.shard);
     node.stop().await;
 }
@@ -127,12 +127,12 @@ async fn rejected_change_is_not_logged() {
     let node = Node::new().await;
     let tenant = node.tenant().await;
     let before = node.catalog.shared.changes.group.log().bounds().last;
-    let refused = node.catalog.delete_subscription(tenant, SubscriptionId::from_bytes([1; 16])).await;
-    assert!(matches!(refused, Err(ChangeError::NotFound { .. })));
+    let rejected = node.catalog.delete_subscription(tenant, SubscriptionId::from_bytes([1; 16])).await;
+    assert!(matches!(rejected, Err(ChangeError::NotFound { .. })));
     let document = "x".repeat(256 * 1024 + 1);
-    let refused = node.catalog.create_schema(tenant, "Huge", "", &document).await.unwrap_err();
+    let rejected = node.catalog.create_schema(tenant, "Huge", "", &document).await.unwrap_err();
     assert_eq!(
-        refused.to_string(),
+        rejected.to_string(),
         "document: is 262145 bytes long, but the limit for a schema is 262144 bytes"
     );
     assert_eq!(node.catalog.shared.changes.group.log().bounds().last, before);
@@ -147,11 +147,11 @@ async fn one_of_two_writers_of_the_same_revision_wins() {
     let read = node.catalog.create_event_type(tenant, event_type("order.paid")).await.unwrap();
     let write = || node.catalog.update_event_type(tenant, event_type("order.paid"), Some(read.revision));
     let (one, other) = tokio::join!(write(), write());
-    let refusal = match (one, other) {
+    let rejection = match (one, other) {
         (Ok(_), Err(error)) | (Err(error), Ok(_)) => error,
         both => panic!("{both:?}"),
     };
-    assert!(matches!(refusal, ChangeError::Stale { kind: ObjectKind::EventType, .. }), "{refusal}");
+    assert!(matches!(rejection, ChangeError::Stale { kind: ObjectKind::EventType, .. }), "{rejection}");
     node.stop().await;
 }
 
@@ -163,11 +163,11 @@ async fn limit_is_enforced_for_concurrent_requests() {
     let own = ClusterChange::OwnLimits { account: tenant.account(), limits };
     node.catalog.change_cluster(own).await.unwrap();
     let create = || node.catalog.create_sink(tenant, new_sink("", webhook("")));
-    let answers = tokio::join!(create(), create(), create(), create());
-    let answers = [answers.0, answers.1, answers.2, answers.3];
-    assert_eq!(answers.iter().filter(|answer| answer.is_ok()).count(), 2);
-    for refusal in answers.into_iter().filter_map(Result::err) {
-        assert_eq!(refusal, ChangeError::Limit { kind: ObjectKind::Sink, limit: 2 });
+    let results = tokio::join!(create(), create(), create(), create());
+    let results = [results.0, results.1, results.2, results.3];
+    assert_eq!(results.iter().filter(|result| result.is_ok()).count(), 2);
+    for rejection in results.into_iter().filter_map(Result::err) {
+        assert_eq!(rejection, ChangeError::Limit { kind: ObjectKind::Sink, limit: 2 });
     }
     assert_eq!(node.catalog.view().account(tenant.account()).unwrap().sinks.len(), 2);
     node.stop().await;
@@ -180,7 +180,7 @@ async fn a_watcher_sees_the_newest_view() {
     let tenant = node.tenant().await;
     node.create_types(tenant, 0..5).await;
     let newest = watch.wait_for(|view| view.revision == SETUP_COMMANDS + 6);
-    let newest = timeout(DEADLINE, newest).await.expect("in time").expect("the catalog runs").clone();
+    let newest = timeout(DEADLINE, newest).await.expect("timed out").expect("the catalog runs").clone();
     assert_eq!(newest, node.catalog.view());
     node.stop().await;
 }
@@ -192,8 +192,8 @@ async fn stopped_catalog_rejects_changes_but_serves_reads() {
     let view = node.catalog.view();
     let catalog = node.catalog.clone();
     node.stop().await;
-    let refused = catalog.create_event_type(tenant, event_type("late")).await;
-    assert_eq!(refused, Err(ChangeError::Unavailable));
+    let rejected = catalog.create_event_type(tenant, event_type("late")).await;
+    assert_eq!(rejected, Err(ChangeError::Unavailable));
     assert_eq!(catalog.view(), view);
 }
 
@@ -202,11 +202,11 @@ async fn command_from_a_newer_binary_stops_the_catalog() {
     let node = Node::new().await;
     let tenant = node.tenant().await;
     let (hash, group) = (node.catalog.state().hash(), &node.catalog.shared.changes.group);
-    let Role::Leader { term } = *group.role().borrow() else { panic!("it leads") };
-    let payload = Payload::new(vec![br#"{"v":1,"change":"unheard of"}"#.to_vec().into()]);
+    let Role::Leader { term } = *group.role().borrow() else { panic!("the node is the leader") };
+    let payload = Payload::new(vec![br#"{"v":1,"change":"unknown_change of"}"#.to_vec().into()]);
     let newer = Proposal { kind: COMMAND, count: 0, time_ms: 0, payload };
     let pending = group.propose(term, newer).await.unwrap();
-    assert!(timeout(DEADLINE, pending.applied()).await.expect("in time").is_err());
+    assert!(timeout(DEADLINE, pending.applied()).await.expect("timed out").is_err());
     assert!(node.catalog.create_event_type(tenant, event_type("later")).await.is_err());
     assert_eq!(node.catalog.state().hash(), hash);
 
@@ -215,7 +215,7 @@ async fn command_from_a_newer_binary_stops_the_catalog() {
         let store = open_store(&files);
         let host = Host::without_peers(store.clone(), environment());
         let opened = timeout(DEADLINE, Catalog::open(&host, directory(&dir), options())).await;
-        assert!(opened.expect("in time").is_err(), "it opened past the command");
+        assert!(opened.expect("timed out").is_err(), "the catalog opened despite the unsupported command");
         store.close();
     }
 }

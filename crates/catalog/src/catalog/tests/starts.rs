@@ -6,7 +6,7 @@ use crate::RebuildReason;
 const TYPES: u64 = 40;
 
 /// Creates a node with an account and `TYPES` event types, one command each.
-async fn furnished() -> (Node, Tenant) {
+async fn populated() -> (Node, Tenant) {
     let node = Node::new().await;
     let tenant = node.tenant().await;
     node.create_types(tenant, 0..TYPES).await;
@@ -15,7 +15,7 @@ async fn furnished() -> (Node, Tenant) {
 
 #[tokio::test]
 async fn stored_view_limits_replay_after_a_crash() {
-    let (node, tenant) = furnished().await;
+    let (node, tenant) = populated().await;
     let early = node.view_after_kill().await;
     node.create_types(tenant, TYPES..TYPES + 7).await;
     let late = node.view_after_kill().await;
@@ -37,7 +37,7 @@ async fn stored_view_limits_replay_after_a_crash() {
 
 #[tokio::test]
 async fn clean_restart_replays_nothing_and_a_lost_view_is_rebuilt() {
-    let (node, _) = furnished().await;
+    let (node, _) = populated().await;
     let hash = node.catalog.state().hash();
     let (files, dir) = node.stop().await;
 
@@ -60,7 +60,7 @@ async fn clean_restart_replays_nothing_and_a_lost_view_is_rebuilt() {
 
 #[tokio::test]
 async fn deleting_the_view_under_a_running_catalog_changes_nothing() {
-    let (node, tenant) = furnished().await;
+    let (node, tenant) = populated().await;
     fs::remove_dir_all(node.dir.path()).unwrap();
     node.create_types(tenant, TYPES..TYPES + 5).await;
     let hash = node.catalog.state().hash();
@@ -76,7 +76,7 @@ type Damage<'a> = &'a dyn Fn(&Path);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corrupt_view_is_moved_aside_and_rebuilt() {
-    let (node, _) = furnished().await;
+    let (node, _) = populated().await;
     let (files, hash) = (node.files_after_crash(), node.catalog.state().hash());
     let noise: Vec<u8> = (0..200_000_u32).map(|i| i.wrapping_mul(2_654_435_761).to_le_bytes()[3]).collect();
     let damages: [(&str, Damage<'_>); 3] = [
@@ -113,7 +113,7 @@ async fn corrupt_view_is_moved_aside_and_rebuilt() {
 
 #[tokio::test]
 async fn an_interrupted_start_sets_the_view_aside() {
-    let (node, _) = furnished().await;
+    let (node, _) = populated().await;
     let (files, hash) = (node.files_after_crash(), node.catalog.state().hash());
     let dir = node.view_after_kill().await;
     fs::write(dir.path().join("opening"), b"").unwrap();
@@ -147,7 +147,7 @@ async fn only_the_newest_damaged_views_are_kept() {
 
 #[tokio::test]
 async fn a_view_that_does_not_fit_the_log_is_rebuilt() {
-    let (node, tenant) = furnished().await;
+    let (node, tenant) = populated().await;
     let (files, hash) = (node.files_after_crash(), node.catalog.state().hash());
     node.create_types(tenant, TYPES..TYPES + 5).await;
     let newer = node.view_after_kill().await;
@@ -180,7 +180,7 @@ async fn a_view_that_does_not_fit_the_log_is_rebuilt() {
 #[tokio::test]
 async fn stale_view_is_rebuilt_only_if_it_is_behind_the_log() {
     let options = || CatalogOptions { snapshot_entries: 10, ..options() };
-    let (node, tenant) = furnished().await;
+    let (node, tenant) = populated().await;
     let old = node.view_after_kill().await;
     let (files, dir) = node.stop().await;
     let node = Node::open(files, dir, options()).await;

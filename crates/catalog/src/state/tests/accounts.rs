@@ -13,9 +13,9 @@ fn subaccount(number: u8, parent: AccountId) -> Change {
 
 #[test]
 fn accounts_have_one_level_of_subaccounts() {
-    let mut replica = Replica::furnished();
-    let made = replica.apply(subaccount(1, ACCOUNT)).unwrap().account().unwrap();
-    assert_eq!(made.parent, Some(ACCOUNT));
+    let mut replica = Replica::populated();
+    let created = replica.apply(subaccount(1, ACCOUNT)).unwrap().account().unwrap();
+    assert_eq!(created.parent, Some(ACCOUNT));
     let before = replica.state.view.clone();
     let deeper = replica.apply(subaccount(2, id(1))).unwrap_err();
     assert!(
@@ -30,7 +30,7 @@ fn accounts_have_one_level_of_subaccounts() {
 
 #[test]
 fn deleting_an_account_removes_its_keys_and_limits() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     replica.apply(subaccount(1, ACCOUNT)).unwrap();
     let key = |account, role| Change::CreateKey { account, key: KeyRecord { role, ..key_record(3) } };
     replica.apply(key(id(1), Role::Operator)).unwrap();
@@ -41,12 +41,12 @@ fn deleting_an_account_removes_its_keys_and_limits() {
     replica.apply(Change::Cluster(ClusterChange::OwnLimits { account: id(1), limits })).unwrap();
 
     let delete = |account| Change::DeleteAccount { account };
-    let refused = |replica: &mut Replica, account| match replica.apply(delete(account)).unwrap_err() {
+    let rejected = |replica: &mut Replica, account| match replica.apply(delete(account)).unwrap_err() {
         ChangeError::InUse { by, .. } => by,
         other => panic!("{other}"),
     };
-    assert!(refused(&mut replica, ACCOUNT).contains("subaccount"));
-    assert!(refused(&mut replica, id(1)).contains("operator key"));
+    assert!(rejected(&mut replica, ACCOUNT).contains("subaccount"));
+    assert!(rejected(&mut replica, id(1)).contains("operator key"));
     replica.apply(Change::RevokeKey { account: id(1), id: KeyId::from_bytes([3; 16]) }).unwrap();
     replica.apply(delete(id(1))).unwrap();
 

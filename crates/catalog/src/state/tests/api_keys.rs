@@ -28,7 +28,7 @@ impl Replica {
 
 #[test]
 fn rotated_key_expires_after_the_overlap_and_is_never_extended() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let table = [
         (1, None, Some(5000), Some(5000)),
         (3, Some(4000), Some(5000), Some(4000)),
@@ -36,8 +36,8 @@ fn rotated_key_expires_after_the_overlap_and_is_never_extended() {
     ];
     for (number, expires, overlap_ends, expected) in table {
         replica.apply(create(number, Role::Publisher, expires)).unwrap();
-        let made = replica.apply(rotate(number, number + 1, overlap_ends)).unwrap().api_key().unwrap();
-        assert_eq!(made.id, id(number + 1), "rotation returns the successor");
+        let created = replica.apply(rotate(number, number + 1, overlap_ends)).unwrap().api_key().unwrap();
+        assert_eq!(created.id, id(number + 1), "rotation returns the successor");
         let old = replica.key(number);
         assert_eq!((old.expires, old.revoked), (expected.map(Timestamp), None));
         assert_eq!(old.successor, Some(id(number + 1)));
@@ -48,7 +48,7 @@ fn rotated_key_expires_after_the_overlap_and_is_never_extended() {
 
 #[test]
 fn key_can_be_rotated_once_and_only_while_valid() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     for (number, expires) in [(1, None), (2, None), (3, Some(1001))] {
         replica.apply(create(number, Role::Publisher, expires)).unwrap();
     }
@@ -60,15 +60,15 @@ fn key_can_be_rotated_once_and_only_while_valid() {
         (3, "expired or been revoked".into()),
     ] {
         let before = replica.state.view.clone();
-        let refused = replica.apply(rotate(number, 9, Some(5000))).unwrap_err().to_string();
-        assert!(refused.contains(&expected), "{refused}");
+        let rejected = replica.apply(rotate(number, 9, Some(5000))).unwrap_err().to_string();
+        assert!(rejected.contains(&expected), "{rejected}");
         assert_eq!(replica.state.view, before);
     }
 }
 
 #[test]
 fn revocation_is_idempotent() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     replica.apply(create(1, Role::Admin, None)).unwrap();
     let first = replica.apply(revoke(1)).unwrap();
     let again = replica.apply(revoke(1)).unwrap();
@@ -80,7 +80,7 @@ fn revocation_is_idempotent() {
 
 #[test]
 fn last_permanent_operator_key_is_protected() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     replica.apply(create(1, Role::Operator, None)).unwrap();
     replica.apply(create(2, Role::Operator, Some(u64::MAX))).unwrap();
     replica.apply(create(3, Role::Admin, None)).unwrap();
@@ -103,7 +103,7 @@ fn last_permanent_operator_key_is_protected() {
 
 #[test]
 fn invalid_keys_free_capacity_and_the_last_hundred_are_retained() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     for number in 0..220 {
         replica.apply(create(number, Role::Reader, None)).unwrap();
         replica.apply(revoke(number)).unwrap();
@@ -116,15 +116,15 @@ fn invalid_keys_free_capacity_and_the_last_hundred_are_retained() {
 
 #[test]
 fn retry_returns_the_original_key_or_account() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let other = AccountId::from_bytes([0xE; 16]);
-    let made = replica.request("a", [1; 32], Change::CreateAccount(account(other, "other"))).unwrap();
+    let created = replica.request("a", [1; 32], Change::CreateAccount(account(other, "other"))).unwrap();
     let again = replica.request(
         "a",
         [1; 32],
         Change::CreateAccount(account(AccountId::from_bytes([9; 16]), "other")),
     );
-    assert_eq!(again.unwrap().account().unwrap(), made.account().unwrap());
+    assert_eq!(again.unwrap().account().unwrap(), created.account().unwrap());
     // An operator's request for another account.
     let key = |number| Change::CreateKey { account: other, key: key_record(number) };
     let first = replica.request("b", [2; 32], key(1)).unwrap().api_key().unwrap();
@@ -146,7 +146,7 @@ fn signing(number: u8) -> KeyRecord {
 
 #[test]
 fn webhooks_that_sign_as_their_account_follow_its_signing_key() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let config = SinkConfig {
         account_keys: Some(fanfare_model::AccountKeys::default()),
         ..webhook("whsec_AAAA", None)

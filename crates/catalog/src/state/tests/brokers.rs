@@ -5,9 +5,12 @@ use fanfare_model::{BrokerId, PartitionId, ReplicaId};
 use super::*;
 use crate::{Broker, ClusterView};
 
-fn register(incarnation: u8, founder: Option<u64>) -> Change {
-    let new =
-        NewBroker { incarnation: [incarnation; 16], address: String::new(), founder: founder.map(BrokerId) };
+fn register(incarnation: u8, initial_member: Option<u64>) -> Change {
+    let new = NewBroker {
+        incarnation: [incarnation; 16],
+        address: String::new(),
+        initial_member: initial_member.map(BrokerId),
+    };
     Change::RegisterBroker(new)
 }
 
@@ -20,8 +23,8 @@ impl Replica {
         &self.state.view.cluster
     }
 
-    fn broker(&mut self, incarnation: u8, founder: Option<u64>) -> BrokerId {
-        match self.apply(register(incarnation, founder)).unwrap().object {
+    fn broker(&mut self, incarnation: u8, initial_member: Option<u64>) -> BrokerId {
+        match self.apply(register(incarnation, initial_member)).unwrap().object {
             Object::Broker(Broker { id, .. }) => id,
             object => panic!("{object:?} is not a node"),
         }
@@ -76,14 +79,14 @@ fn a_replica_keeps_its_id_and_no_id_is_used_again() {
     replica.apply(assign(first, &[0])).unwrap();
     assert_eq!(replica.id(0, first), Some(ReplicaId(23)));
     let restored = State::decode(&replica.state.encode()).unwrap();
-    assert_eq!(restored, replica.state, "ids outlive a restart");
+    assert_eq!(restored, replica.state, "ids survive a restart");
 }
 
 #[test]
 fn replicas_are_placed_on_known_brokers_only() {
     let mut replica = Replica::new();
-    let refused = replica.apply(assign(BrokerId(1), &[0])).unwrap_err();
-    assert_eq!(refused, ChangeError::NotFound { kind: ObjectKind::Broker, name: "1".to_owned() });
+    let rejected = replica.apply(assign(BrokerId(1), &[0])).unwrap_err();
+    assert_eq!(rejected, ChangeError::NotFound { kind: ObjectKind::Broker, name: "1".to_owned() });
     assert!(replica.cluster().replicas.is_empty());
 }
 
@@ -120,10 +123,14 @@ fn last_undrained_node_cannot_be_drained() {
     let drain = |broker| Change::Cluster(ClusterChange::Drain { broker });
     replica.apply(drain(first)).unwrap();
     replica.apply(drain(first)).unwrap();
-    let refused = replica.apply(drain(second)).unwrap_err();
-    assert_eq!(refused, ChangeError::LastUndrained { broker: second });
+    let rejected = replica.apply(drain(second)).unwrap_err();
+    assert_eq!(rejected, ChangeError::LastUndrained { broker: second });
     assert!(matches!(replica.apply(drain(BrokerId(9))), Err(ChangeError::NotFound { .. })));
-    assert_eq!(State::decode(&replica.state.encode()).as_ref(), Ok(&replica.state), "it outlives a restart");
+    assert_eq!(
+        State::decode(&replica.state.encode()).as_ref(),
+        Ok(&replica.state),
+        "the change survives a restart"
+    );
 
     // A replacement that has not joined cannot lead yet.
     replica.next = 20;

@@ -16,7 +16,7 @@ fn rename_sink(name: Option<&str>) -> Change {
 
 #[test]
 fn names_are_unique_per_kind_until_they_are_cleared() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let taken = |kind| ChangeError::NameTaken { kind, name: "orders".to_owned() };
     replica.apply(rename_sink(Some("orders"))).unwrap();
     replica.apply(rename_sink(Some("orders"))).expect("a sink can keep its own name");
@@ -33,7 +33,7 @@ fn names_are_unique_per_kind_until_they_are_cleared() {
 
 #[test]
 fn invalid_names_are_rejected() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let mut invalid_field = |change| match replica.apply(change) {
         Err(ChangeError::Invalid { field, .. }) => field,
         other => panic!("{other:?}"),

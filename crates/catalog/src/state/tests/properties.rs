@@ -89,7 +89,7 @@ fn change() -> impl Strategy<Value = Change> {
                 15 => Change::RegisterBroker(NewBroker {
                     incarnation: [pick; 16],
                     address: String::new(),
-                    founder: (pick < 2).then_some(BrokerId(u64::from(pick) + 1)),
+                    initial_member: (pick < 2).then_some(BrokerId(u64::from(pick) + 1)),
                 }),
                 16 => Change::AssignReplicas {
                     broker: BrokerId(expected_revision.unwrap_or(1)),
@@ -134,7 +134,7 @@ fn assert_whole(view: &View) {
             for one in &subscription.types {
                 let event_type = account.event_type(&one.event_type).expect("a named type exists");
                 if let Some(version) = one.schema_version {
-                    let schema = account.schema_of(event_type).expect("a pinned type has one");
+                    let schema = account.schema_of(event_type).expect("a pinned type has a schema");
                     assert!(schema.version(version).is_some(), "{subscription:?}");
                 }
             }
@@ -154,8 +154,8 @@ fn assert_whole(view: &View) {
 proptest! {
     #[test]
     fn replicas_stay_identical_across_restores(changes in vec(change(), 0..120), cut in 0..120_usize) {
-        let mut one = Replica::furnished();
-        let mut other = Replica::furnished();
+        let mut one = Replica::populated();
+        let mut other = Replica::populated();
         for (index, change) in changes.into_iter().enumerate() {
             if index == cut {
                 // The restored state shares no memory with the original.

@@ -26,13 +26,13 @@ fn other_sink(id: u8) -> Change {
 
 #[test]
 fn retry_changes_nothing_and_returns_the_current_object() {
-    let mut replica = Replica::furnished();
-    let made = replica.request("a", [1; 32], other_sink(1)).unwrap().sink().unwrap();
+    let mut replica = Replica::populated();
+    let created = replica.request("a", [1; 32], other_sink(1)).unwrap().sink().unwrap();
     let revision = replica.state.view.revision;
     let repeat = replica.request("a", [1; 32], other_sink(2)).unwrap();
-    assert_eq!((repeat.revision, repeat.sink().unwrap()), (revision, made.clone()));
+    assert_eq!((repeat.revision, repeat.sink().unwrap()), (revision, created.clone()));
     assert_eq!(replica.account().sinks.len(), 2);
-    let id = made.id;
+    let id = created.id;
     let Change::UpdateSink { account, sink, expected_revision, .. } =
         update_sink(webhook("whsec_CCCC", None), None)
     else {
@@ -48,7 +48,7 @@ fn retry_changes_nothing_and_returns_the_current_object() {
 
 #[test]
 fn retried_schema_version_returns_its_original_number() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let add = || Change::CreateSchemaVersion { account: ACCOUNT, id: "Order".into(), document: "{}".into() };
     let first = replica.request("a", [1; 32], add()).unwrap().schema_version().unwrap();
     replica.request("b", [1; 32], add()).unwrap();
@@ -58,22 +58,25 @@ fn retried_schema_version_returns_its_original_number() {
 
 #[test]
 fn reused_id_is_rejected_and_rejected_requests_are_not_recorded() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     replica.request("a", [1; 32], other_sink(1)).unwrap();
-    let refused = replica.request("a", [2; 32], other_sink(2)).unwrap_err();
-    assert_eq!(refused, ChangeError::RequestReused { id: "a".to_owned() });
+    let rejected = replica.request("a", [2; 32], other_sink(2)).unwrap_err();
+    assert_eq!(rejected, ChangeError::RequestReused { id: "a".to_owned() });
     let duplicate = replica.request("b", [1; 32], event_type("order.paid", None)).unwrap_err();
     assert!(matches!(duplicate, ChangeError::Exists { .. }));
     replica.request("b", [2; 32], event_type("order.lost", None)).unwrap();
     for id in ["", "a b", "ä", &"x".repeat(65)] {
-        let refused = replica.request(id, [1; 32], other_sink(3)).unwrap_err();
-        assert!(matches!(&refused, ChangeError::Invalid { field, .. } if field == "request_id"), "{refused}");
+        let rejected = replica.request(id, [1; 32], other_sink(3)).unwrap_err();
+        assert!(
+            matches!(&rejected, ChangeError::Invalid { field, .. } if field == "request_id"),
+            "{rejected}"
+        );
     }
 }
 
 #[test]
 fn request_ids_expire_after_a_day_and_are_bounded_per_account() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let start = Timestamp(1_000_000);
     replica.request_at(start, "a", [1; 32], other_sink(1)).unwrap();
     let late = Timestamp(start.0 + DAY_MS - 1);
@@ -94,7 +97,7 @@ fn request_ids_expire_after_a_day_and_are_bounded_per_account() {
 
 #[test]
 fn delete_and_pause_check_the_expected_revision() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let conditions =
         |revision| Conditions { account: ACCOUNT, expected_revision: Some(revision), request: None };
     let changes = [

@@ -1,4 +1,4 @@
-use fanfare_sinks::{Abilities, Sink as _};
+use fanfare_sinks::{Capabilities, Sink as _};
 
 use super::*;
 
@@ -8,7 +8,7 @@ const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 async fn batched(world: &World) -> (Arc<Subscription>, Arc<MemorySink>) {
     let held = world.subscribe("held", &["order"]).await;
     let sink = world.sink("held");
-    sink.set_abilities(Abilities { batch_events_max: 8, atomic_batch: true, ..sink.abilities() });
+    sink.set_capabilities(Capabilities { batch_events_max: 8, atomic_batch: true, ..sink.capabilities() });
     (held, sink)
 }
 
@@ -28,7 +28,7 @@ async fn rejected_atomic_batches_dead_letter_only_the_faulty_events() {
     let world = World::new().await;
     let (held, sink) = batched(&world).await;
     let why = Failure::new(Failure::HTTP_STATUS, "not a b").with_status(400);
-    sink.fail_key(KeyHash::of("b"), Answer::Rejected { why });
+    sink.fail_key(KeyHash::of("b"), SinkOutcome::Rejected { why });
     publish_together(&world, &held, &sink).await;
     let stats = world.settled(&held, 40).await;
     assert_eq!((stats.delivered, stats.dead_lettered), (30, 10));

@@ -128,8 +128,8 @@ async fn unsendable_events_are_dead_lettered_without_causing_an_outage() {
     let world = World::new().await;
     let orders = world.subscribe("orders", &["order"]).await;
     for key in KEYS {
-        let why = Failure::new(Failure::ENCODING, "the data is no object");
-        world.sink("orders").fail_key(KeyHash::of(key), Answer::Rejected { why });
+        let why = Failure::new(Failure::ENCODING, "the data is not an object");
+        world.sink("orders").fail_key(KeyHash::of(key), SinkOutcome::Rejected { why });
     }
     world.publish("order", &KEYS, 0..20).await;
     let stats = world.settled(&orders, 20).await;
@@ -174,8 +174,8 @@ async fn subscriptions_share_a_single_request_sink_fairly() {
     receiver.up();
     world.settled(&subscriptions[0], 20).await;
     world.settled(&subscriptions[1], 1).await;
-    let place = numbers(&receiver.delivered()).iter().position(|number| *number == 20);
-    assert!(place.is_some_and(|place| place < 3), "the refund is delivery {place:?}");
+    let position = numbers(&receiver.delivered()).iter().position(|number| *number == 20);
+    assert!(position.is_some_and(|position| position < 3), "the refund is delivery {position:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -183,17 +183,17 @@ async fn sink_attempt_limit_applies() {
     let world = World::new().await;
     world.create_type("order", None).await;
     let delivery = DeliverySettings { attempts_max: Some(2), ..DeliverySettings::default() };
-    let sink = NewSink { delivery, ..new_sink(webhook("impatient")) };
+    let sink = NewSink { delivery, ..new_sink(webhook("two-attempts")) };
     let sink = world.catalog.create_sink(world.tenant(), sink).await.unwrap();
     let orders = world.subscribe_to(&sink, &["order"], StartAt::Next).await;
-    let receiver = world.sink("impatient");
+    let receiver = world.sink("two-attempts");
     receiver.fail_key(KeyHash::of(KEYS[0]), busy("overloaded"));
     world.publish("order", &KEYS, 0..20).await;
-    let letters = world.stats_when(&orders, |stats| stats.pending == 0).await;
-    assert_eq!(letters.reasons.get("attempts_exhausted"), Some(&letters.dead_lettered));
-    assert!(letters.dead_lettered > 0);
+    let final_stats = world.stats_when(&orders, |stats| stats.pending == 0).await;
+    assert_eq!(final_stats.reasons.get("attempts_exhausted"), Some(&final_stats.dead_lettered));
+    assert!(final_stats.dead_lettered > 0);
     let tries = receiver.attempts().started as u64;
-    assert_eq!(tries, letters.delivered + 2 * letters.dead_lettered);
+    assert_eq!(tries, final_stats.delivered + 2 * final_stats.dead_lettered);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -237,13 +237,13 @@ async fn subscriptions_are_created_changed_and_deleted_while_another_one_is_busy
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_does_not_wait_for_attempts_of_a_deleted_subscription() {
     let world = World::new().await;
-    let refused = world.subscribe("refused", &["refund"]).await;
+    let rejected_subscription = world.subscribe("rejected", &["refund"]).await;
     let deleted = world.subscribe("deleted", &["order"]).await;
     world.sink("deleted").hang();
     world.publish("order", &KEYS, 0..5).await;
     timeout(DEADLINE, world.sink("deleted").attempts_when(|attempts| attempts.running == 5)).await.unwrap();
     // Propose a change that is rejected, so that the following deletion is delayed.
-    let Subscription { id, account, start, .. } = Subscription::clone(&refused);
+    let Subscription { id, account, start, .. } = Subscription::clone(&rejected_subscription);
     let filter = [].into();
     let attach = fanfare_partition::Attach {
         subscription: id,
@@ -253,18 +253,18 @@ async fn shutdown_does_not_wait_for_attempts_of_a_deleted_subscription() {
         filter,
         start,
     };
-    world.home(&refused).attach(attach).await.unwrap();
-    let home = world.home(&refused).id();
+    world.home(&rejected_subscription).attach(attach).await.unwrap();
+    let home = world.home(&rejected_subscription).id();
     let slot = world.delivery.slots.borrow()[&home].clone();
     let mut changed = slot.changed.subscribe();
     let before = *changed.borrow();
-    world.catalog.set_paused(world.tenant(), refused.id, true).await.unwrap();
+    world.catalog.set_paused(world.tenant(), rejected_subscription.id, true).await.unwrap();
     // Wait until the change is read from the catalog and rejected.
     timeout(DEADLINE, changed.wait_for(|now| *now >= before + 2)).await.unwrap().unwrap();
     world.catalog.delete_subscription(world.tenant(), deleted.id).await.unwrap();
     timeout(DEADLINE, changed.wait_for(|now| *now >= before + 3)).await.unwrap().unwrap();
     let stopped = world.delivery.shutdown(DEADLINE * 2);
-    timeout(DEADLINE, stopped).await.expect("it stops without the time that attempts have to end");
+    timeout(DEADLINE, stopped).await.expect("it stops without waiting for the attempts' grace period");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -328,7 +328,7 @@ async fn a_start_time_in_a_damaged_part_of_the_log_delays_no_other_subscription(
     world.publish("order", &KEYS, 1_000..1_010).await;
     assert_eq!(world.settled(&others, 10).await.delivered, 10);
     assert_eq!(world.settled(&orders, 1_010).await.delivered, 1_010);
-    assert!(!leading.has_changed().unwrap(), "deliveries of the partition began anew");
+    assert!(!leading.has_changed().unwrap(), "the partition's delivery restarted");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

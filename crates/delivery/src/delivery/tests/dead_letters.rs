@@ -12,7 +12,7 @@ const POISON: usize = 2;
 
 pub(super) async fn dead_letters(world: &World, subscription: &Subscription) -> Vec<DeadLetter> {
     let query = DeadLetterQuery { subscription: Some(subscription.id), ..DeadLetterQuery::default() };
-    world.queries().list_dead_letters(subscription.account, query).await.unwrap().letters
+    world.queries().list_dead_letters(subscription.account, query).await.unwrap().dead_letters
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -20,7 +20,7 @@ async fn failing_key_is_parked_alone_and_becomes_dead_letters_after_its_last_att
     let world = World::new().await;
     let orders = world.subscribe("orders", &["order"]).await;
     let sink = world.sink("orders");
-    sink.fail_key(KeyHash::of("poison"), busy("cannot take it"));
+    sink.fail_key(KeyHash::of("poison"), busy("cannot accept it"));
     let mut poison = 0;
     let mut published = 0;
     // Other keys are delivered between the failures: two failures in a row would be an outage.
@@ -36,21 +36,26 @@ async fn failing_key_is_parked_alone_and_becomes_dead_letters_after_its_last_att
     assert_eq!(stats.reasons, BTreeMap::from([("attempts_exhausted", stats.dead_lettered)]));
     let delivered = sink.delivered();
     check_order(&delivered);
-    let letters = dead_letters(&world, &orders).await;
-    assert_eq!(letters.len() as u64, stats.dead_lettered);
+    let entries = dead_letters(&world, &orders).await;
+    assert_eq!(entries.len() as u64, stats.dead_lettered);
     assert_eq!(
-        letters.len() + delivered.len(),
+        entries.len() + delivered.len(),
         published,
         "each event is delivered or a dead letter, never both"
     );
-    let expected = (0..letters.len()).map(|index| POISON + 5 * index).collect::<Vec<_>>();
-    let stored =
-        letters.iter().map(|letter| Event::parse(&letter.event).unwrap().id.parse::<usize>().unwrap());
+    let expected = (0..dead_letters.len()).map(|index| POISON + 5 * index).collect::<Vec<_>>();
+    let stored = entries
+        .iter()
+        .map(|dead_letter| Event::parse(&dead_letter.event).unwrap().id.parse::<usize>().unwrap());
     assert_eq!(stored.collect::<Vec<_>>(), expected, "the oldest of the key, in order");
-    assert!(letters.iter().all(|letter| (letter.attempts, letter.reason) == (4, "attempts_exhausted")));
-    assert!(letters[0].detail.contains("503") && letters[0].detail.contains("cannot take it"));
-    let again = world.queries().dead_letter(orders.account, &letters[0].id).await.unwrap();
-    assert_eq!(again.as_ref(), Some(&letters[0]));
+    assert!(
+        entries
+            .iter()
+            .all(|dead_letter| (dead_letter.attempts, dead_letter.reason) == (4, "attempts_exhausted"))
+    );
+    assert!(entries[0].detail.contains("503") && entries[0].detail.contains("cannot accept it"));
+    let again = world.queries().dead_letter(orders.account, &entries[0].id).await.unwrap();
+    assert_eq!(again.as_ref(), Some(&entries[0]));
     assert_eq!(world.queries().dead_letter(orders.account, &"0".repeat(32)).await.unwrap(), None);
 }
 
@@ -69,17 +74,17 @@ async fn rejected_events_become_dead_letters_among_delivered_ones_and_are_listed
     let world = World::new().await;
     let orders = world.subscribe("orders", &["order"]).await;
     let why = Failure::new(Failure::HTTP_STATUS, "bad request").with_status(400);
-    world.sink("orders").fail_key(KeyHash::of("poison"), Answer::Rejected { why });
+    world.sink("orders").fail_key(KeyHash::of("poison"), SinkOutcome::Rejected { why });
     world.publish("order", &KEYS, 0..100).await;
-    let published = world.deliver_until_given_up(&orders, 100, 20).await;
+    let published = world.deliver_until_dead_lettered(&orders, 100, 20).await;
     let stats = world.settled(&orders, 100 + published).await;
     assert_eq!((stats.delivered, stats.reasons), (80 + published, BTreeMap::from([("rejected", 20)])));
     let (mut after, mut offsets) = (None, Vec::new());
     loop {
         let query = DeadLetterQuery { limit: 7, after, ..DeadLetterQuery::default() };
         let page = world.queries().list_dead_letters(orders.account, query).await.unwrap();
-        assert!(page.letters.len() <= 7);
-        offsets.extend(page.letters.into_iter().map(|letter| letter.offset));
+        assert!(page.dead_letters.len() <= 7);
+        offsets.extend(page.dead_letters.into_iter().map(|dead_letter| dead_letter.offset));
         after = page.next;
         if after.is_none() {
             break;
@@ -90,7 +95,7 @@ async fn rejected_events_become_dead_letters_among_delivered_ones_and_are_listed
     assert_eq!(offsets.len(), 20, "no dead letter is on two pages");
     let other = AccountId::from_bytes([9; 16]);
     let foreign = world.queries().list_dead_letters(other, DeadLetterQuery::default()).await.unwrap();
-    assert!(foreign.letters.is_empty(), "another account sees nothing");
+    assert!(foreign.dead_letters.is_empty(), "another account sees nothing");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -99,9 +104,9 @@ async fn event_above_the_sinks_size_limit_becomes_a_dead_letter_and_the_next_is_
     let orders = world.subscribe("orders", &["order"]).await;
     let sink = world.sink("orders");
     let small = event("order", "a", 1, "{}");
-    sink.set_abilities(fanfare_sinks::Abilities {
+    sink.set_capabilities(fanfare_sinks::Capabilities {
         event_bytes_max: small.len(),
-        ..fanfare_sinks::Sink::abilities(sink.as_ref())
+        ..fanfare_sinks::Sink::capabilities(sink.as_ref())
     });
     world.append(vec![event("order", "a", 0, "{\"large\":true}"), small]).await;
     let stats = world.settled(&orders, 2).await;
@@ -125,9 +130,9 @@ async fn pinned_subscription_gets_valid_events_with_the_version_and_dead_letters
     assert_eq!((stats.delivered, stats.reasons), (1, BTreeMap::from([("schema_version", 1)])));
     let delivered = world.sink("pinned").delivered();
     assert_eq!(delivered[0].dataschema.as_deref(), Some("urn:fanfare:schema:order:1"));
-    let letters = dead_letters(&world, &pinned).await;
-    assert!(letters[0].detail.contains("/n"), "{}", letters[0].detail);
-    assert_eq!(letters[0].attempts, 0);
+    let entries = dead_letters(&world, &pinned).await;
+    assert!(entries[0].detail.contains("/n"), "{}", entries[0].detail);
+    assert_eq!(entries[0].attempts, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -179,14 +184,14 @@ async fn unreadable_dead_letters_do_not_prevent_new_ones() {
     };
     append(100).await.unwrap();
     let mut appended = 1;
-    let refused = loop {
+    let rejection = loop {
         match append(100 + appended).await {
             Ok(()) => appended += 1,
             Err(error) => break error,
         }
         assert!(appended < 80, "unreadable dead letters count");
     };
-    assert!(matches!(refused, AppendError::OverQuota { .. }), "{refused}");
+    assert!(matches!(rejection, AppendError::OverQuota { .. }), "{rejection}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -202,8 +207,8 @@ async fn page_of_large_dead_letters_ends_at_a_mebibyte_and_the_next_continues() 
     loop {
         let query = DeadLetterQuery { after, ..DeadLetterQuery::default() };
         let page = world.queries().list_dead_letters(orders.account, query).await.unwrap();
-        pages.push(page.letters.len());
-        offsets.extend(page.letters.iter().map(|letter| letter.offset.0));
+        pages.push(page.dead_letters.len());
+        offsets.extend(page.dead_letters.iter().map(|dead_letter| dead_letter.offset.0));
         after = page.next;
         if after.is_none() {
             break;
@@ -231,7 +236,7 @@ async fn undecodable_dead_letter_is_an_error_that_names_its_offset() {
         world.queries().list_dead_letters(orders.account, query).await
     };
     let first = list(None).await.unwrap();
-    assert_eq!(first.letters.len(), 1, "the page ends before the undecodable dead letter");
+    assert_eq!(first.dead_letters.len(), 1, "the page ends before the undecodable dead letter");
     let error = list(first.next).await.unwrap_err();
     let DeadLetterError::Read(ReadError::DataLoss { offsets, .. }) = &error else { panic!("{error}") };
     assert_eq!(*offsets, Offset(1)..Offset(2));
@@ -240,14 +245,14 @@ async fn undecodable_dead_letter_is_an_error_that_names_its_offset() {
     assert!(world.queries().dead_letter(orders.account, &id).await.is_err());
 }
 
-/// All pages: how many letters each has, and the offsets of their events.
+/// All pages: the number of dead letters on each, and the offsets of their events.
 async fn pages(world: &World, account: AccountId, query: DeadLetterQuery) -> (Vec<usize>, Vec<u64>) {
     let (mut after, mut sizes, mut offsets) = (None, Vec::new(), Vec::new());
     loop {
         let query = DeadLetterQuery { after, ..query.clone() };
         let page = world.queries().list_dead_letters(account, query).await.unwrap();
-        sizes.push(page.letters.len());
-        offsets.extend(page.letters.iter().map(|letter| letter.offset.0));
+        sizes.push(page.dead_letters.len());
+        offsets.extend(page.dead_letters.iter().map(|dead_letter| dead_letter.offset.0));
         after = page.next;
         if after.is_none() {
             return (sizes, offsets);
@@ -263,11 +268,11 @@ async fn sparse_dead_letters_are_listed_in_both_orders_with_bounded_page_cost() 
     let stream = &world.delivery.context.dead_letters;
     let large = vec![0; 300 << 10];
     for offset in 0..50 {
-        let letter = match offset {
+        let dead_letter = match offset {
             0 | 20 | 21 | 49 => record(&rare, offset, b"event"),
             _ => record(&orders, offset, &large),
         };
-        stream.append(orders.account, KeyHash::of("a"), &letter).await.unwrap();
+        stream.append(orders.account, KeyHash::of("a"), &dead_letter).await.unwrap();
     }
     for (order, expected) in
         [(DeadLetterOrder::OldestFirst, [0, 20, 21, 49]), (DeadLetterOrder::NewestFirst, [49, 21, 20, 0])]

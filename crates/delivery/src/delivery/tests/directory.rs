@@ -18,15 +18,15 @@ const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 #[derive(Default)]
 struct Peer {
     partition: OnceLock<Partition>,
-    refuses: AtomicBool,
-    refused: AtomicUsize,
+    rejects: AtomicBool,
+    rejections: AtomicUsize,
 }
 
 impl AppendForwarder for Peer {
     fn append(&self, append: RemoteAppend) -> BoxFuture<'static, Result<Appended, AppendError>> {
         let RemoteAppend { partition, batch, .. } = append;
-        if self.refuses.load(Ordering::SeqCst) {
-            self.refused.fetch_add(1, Ordering::SeqCst);
+        if self.rejects.load(Ordering::SeqCst) {
+            self.rejections.fetch_add(1, Ordering::SeqCst);
             return ready(Err(AppendError::NotLeader { partition, leader: None })).boxed();
         }
         let leader = self.partition.get().expect("the test opened it").clone();
@@ -129,7 +129,7 @@ async fn restarted_leader_resends_only_unreplicated_events_and_counts_them_once(
             tokio::task::yield_now().await;
         }
     };
-    timeout(DEADLINE, ended).await.expect("the end of the leader is seen");
+    timeout(DEADLINE, ended).await.expect("the loss of leadership is detected");
     let replicated = home.counters(orders.account, orders.id).unwrap().counters.settled.values().sum::<u64>();
     assert_eq!(replicated, 0, "progress of less than half a window waits");
     world.locate(home.id(), Some(Location::Local(home.clone())));
@@ -161,7 +161,7 @@ async fn change_of_a_subscription_waits_for_a_partition_that_opens_later() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_letters_go_to_a_remote_leader_and_the_event_is_held_while_there_is_none() {
     let peer = Arc::new(Peer::default());
-    peer.refuses.store(true, Ordering::SeqCst);
+    peer.rejects.store(true, Ordering::SeqCst);
     let world = World::with_forwarder(Setup::default(), peer.clone()).await;
     peer.partition.get_or_init(|| world.dead_letters.clone());
     let stream = world.dead_letters.id();
@@ -170,18 +170,18 @@ async fn dead_letters_go_to_a_remote_leader_and_the_event_is_held_while_there_is
     world.sink("orders").fail_key(KeyHash::of("poison"), rejected());
     world.publish("order", &["a", "poison"], 0..4).await;
     let mut ticks = interval(Duration::from_millis(2));
-    let refused_twice = async {
-        while peer.refused.load(Ordering::SeqCst) < 2 {
+    let rejected_twice = async {
+        while peer.rejections.load(Ordering::SeqCst) < 2 {
             ticks.tick().await;
         }
     };
-    timeout(DEADLINE, refused_twice).await.expect("a refused dead letter is written again");
+    timeout(DEADLINE, rejected_twice).await.expect("a rejected dead letter write is retried");
     let held = world.stats_when(&orders, |stats| stats.delivered == 2).await;
     assert_eq!((held.pending, held.dead_lettered, held.expired), (2, 0, 0));
     let listed = world.queries().list_dead_letters(orders.account, DeadLetterQuery::default()).await;
     assert!(matches!(listed, Err(DeadLetterError::Route(RouteError::NotLocal { .. }))), "{listed:?}");
 
-    peer.refuses.store(false, Ordering::SeqCst);
+    peer.rejects.store(false, Ordering::SeqCst);
     assert_eq!(world.settled(&orders, 4).await.dead_lettered, 2);
     world.locate(stream, Some(Location::Local(world.dead_letters.clone())));
     assert_eq!(dead_letters(&world, &orders).await.len(), 2);

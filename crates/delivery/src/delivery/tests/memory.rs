@@ -36,7 +36,7 @@ impl World {
     }
 
     /// Switches to a new account and returns the previous account's key.
-    async fn become_other_account(&mut self) -> String {
+    async fn switch_to_new_account(&mut self) -> String {
         let account = self.catalog.create_account("other").await.unwrap();
         let key = NewKey::generate(&**Environment::system().random(), fanfare_catalog::Role::Admin);
         self.catalog.create_key(account.id, &key).await.unwrap();
@@ -59,12 +59,12 @@ async fn hanging_sinks_stay_within_their_account_budget_and_delay_no_other_accou
     }
     for (sink, _) in &hanging {
         let begun = sink.attempts_when(|attempts| attempts.running > 0);
-        timeout(DEADLINE, begun).await.expect("every subscription has an event on its way");
+        timeout(DEADLINE, begun).await.expect("every subscription has an event in flight");
     }
     let held = world.memory_used();
     assert!((ACCOUNT_BYTES / 2..=ACCOUNT_BYTES).contains(&held), "{held} bytes are held");
 
-    world.become_other_account().await;
+    world.switch_to_new_account().await;
     let healthy = world.subscribe("healthy", &["order"]).await;
     for start in (0..1_000).step_by(50) {
         world.publish("order", &KEYS, start..start + 50).await;
@@ -107,7 +107,7 @@ async fn no_request_that_waited_for_memory_goes_out_after_a_pause_is_acknowledge
             tokio::task::yield_now().await;
         }
     };
-    timeout(DEADLINE, ended).await.expect("the attempt gives its permit back");
+    timeout(DEADLINE, ended).await.expect("the attempt releases its permit");
     assert_eq!(world.sink("paused").attempts().started, 0);
     world.catalog.set_paused(world.tenant(), paused.id, false).await.unwrap();
     assert_eq!(world.settled(&paused, 20).await.delivered, 20);

@@ -1,4 +1,4 @@
-use fanfare_sinks::Abilities;
+use fanfare_sinks::Capabilities;
 
 use super::*;
 
@@ -73,7 +73,7 @@ async fn batches_keep_the_order_of_each_key_when_events_of_them_fail() {
     world.publish("order", &KEYS[..3], 0..200).await;
     let id = world.create_sink("batched").await;
     let sink = world.sink("batched");
-    sink.set_abilities(Abilities {
+    sink.set_capabilities(Capabilities {
         batch_events_max: 5,
         batch_bytes_max: 1 << 20,
         event_bytes_max: 1 << 20,

@@ -52,7 +52,7 @@ impl World {
     async fn is_over_quota(&self, of: &Subscription, account: AccountId) -> bool {
         match self.append_dead_letter(of, account, 2_000, 1).await {
             Ok(()) => false,
-            Err(AppendError::OverQuota { account: refused, .. }) => refused == account,
+            Err(AppendError::OverQuota { account: over_quota, .. }) => over_quota == account,
             Err(error) => panic!("{error}"),
         }
     }
@@ -116,7 +116,7 @@ async fn dead_letter_quota_is_correct_after_crash_and_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_letter_written_before_a_crash_is_not_rejected_as_over_quota() {
     let mut setup = Setup::default();
-    // Room for two.
+    // The quota fits two.
     setup.limit_dead_letters(500, 1 << 30);
     // Outcomes are not replicated before the crash.
     setup.delivery.advance_interval_ms = 600_000;

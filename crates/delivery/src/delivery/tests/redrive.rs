@@ -10,18 +10,18 @@ use crate::DeadLetterFilter;
 const POISON: [&str; 2] = ["x", "y"];
 
 /// A world whose sink rejected `count` events of the keys of [`POISON`], in turn.
-async fn with_letters(count: usize) -> (World, Arc<Subscription>) {
-    with_letters_in(Setup::default(), count).await
+async fn with_dead_letters(count: usize) -> (World, Arc<Subscription>) {
+    with_dead_letters_in(Setup::default(), count).await
 }
 
-async fn with_letters_in(setup: Setup, count: usize) -> (World, Arc<Subscription>) {
+async fn with_dead_letters_in(setup: Setup, count: usize) -> (World, Arc<Subscription>) {
     let world = World::with(setup).await;
     let orders = world.subscribe("orders", &["order"]).await;
     for key in POISON {
         world.sink("orders").fail_key(KeyHash::of(key), rejected());
     }
     world.publish("order", &POISON, 0..count).await;
-    world.deliver_until_given_up(&orders, count as u64, count as u64).await;
+    world.deliver_until_dead_lettered(&orders, count as u64, count as u64).await;
     assert_eq!(dead_letters(&world, &orders).await.len(), count);
     (world, orders)
 }
@@ -57,7 +57,7 @@ impl World {
                 }
             }
         };
-        timeout(DEADLINE, waited).await.expect("the redrive goes on")
+        timeout(DEADLINE, waited).await.expect("the redrive continues")
     }
 
     /// Redrives all dead letters of the subscription and waits until the redrive is done.
@@ -94,8 +94,8 @@ fn poison(delivered: &[Delivered]) -> Vec<Delivered> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn redriven_letters_are_delivered_in_order_per_key_and_leave_the_list() {
-    let (world, orders) = with_letters(20).await;
+async fn redriven_dead_letters_are_delivered_in_key_order_and_removed() {
+    let (world, orders) = with_dead_letters(20).await;
     world.sink("orders").heal_key(KeyHash::of("x"));
     let first = world.redrive(&orders, 1, RedriveKind::Deliver, DeadLetterFilter::default()).await;
     assert_eq!(first.state, RedriveState::Running);
@@ -105,7 +105,9 @@ async fn redriven_letters_are_delivered_in_order_per_key_and_leave_the_list() {
     let left = dead_letters(&world, &orders).await;
     assert!(
         left.len() == 10
-            && left.iter().all(|letter| Event::parse(&letter.event).unwrap().key_hash() == KeyHash::of("y"))
+            && left
+                .iter()
+                .all(|dead_letter| Event::parse(&dead_letter.event).unwrap().key_hash() == KeyHash::of("y"))
     );
     let delivered = poison(&world.sink("orders").delivered());
     check_order(&delivered);
@@ -122,18 +124,18 @@ async fn redriven_letters_are_delivered_in_order_per_key_and_leave_the_list() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn purge_removes_only_the_selected_dead_letters() {
-    let (world, orders) = with_letters(6).await;
-    let letters = dead_letters(&world, &orders).await;
-    let number = |letter: &DeadLetter| u128::from_str_radix(&letter.id, 16).unwrap();
-    let ids = [&letters[1], &letters[4]].into_iter().map(number).collect();
+    let (world, orders) = with_dead_letters(6).await;
+    let entries = dead_letters(&world, &orders).await;
+    let number = |dead_letter: &DeadLetter| u128::from_str_radix(&dead_letter.id, 16).unwrap();
+    let ids = [&entries[1], &entries[4]].into_iter().map(number).collect();
     world
         .redrive(&orders, 1, RedriveKind::Purge, DeadLetterFilter { ids, ..DeadLetterFilter::default() })
         .await;
     assert_eq!(world.done(&orders, 1).await.withdrawn, 2);
     let left = dead_letters(&world, &orders).await;
-    let expected = [0, 2, 3, 5].map(|index| letters[index].clone());
+    let expected = [0, 2, 3, 5].map(|index| entries[index].clone());
     assert_eq!(left, expected);
-    assert_eq!(world.queries().dead_letter(orders.account, &letters[1].id).await.unwrap(), None);
+    assert_eq!(world.queries().dead_letter(orders.account, &entries[1].id).await.unwrap(), None);
     let reasons = [fanfare_partition::Reason::Retention].into();
     world
         .redrive(&orders, 2, RedriveKind::Purge, DeadLetterFilter { reasons, ..DeadLetterFilter::default() })
@@ -141,7 +143,7 @@ async fn purge_removes_only_the_selected_dead_letters() {
     assert_eq!(world.done(&orders, 2).await.withdrawn, 0);
 
     let world = world.crash().await;
-    assert_eq!(dead_letters(&world, &orders).await, expected, "a crash brings none back");
+    assert_eq!(dead_letters(&world, &orders).await, expected, "a crash restores none of them");
     world.redrive(&orders, 3, RedriveKind::Purge, DeadLetterFilter::default()).await;
     assert_eq!(world.done(&orders, 3).await.withdrawn, 4);
     assert_eq!(dead_letters(&world, &orders).await, []);
@@ -153,11 +155,11 @@ async fn purge_removes_only_the_selected_dead_letters() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redrive_waits_out_an_outage_and_resumes_after_a_crash() {
-    let (world, orders) = with_letters(10).await;
+    let (world, orders) = with_dead_letters(10).await;
     world.sink("orders").down();
     world.redrive(&orders, 1, RedriveKind::Deliver, DeadLetterFilter::default()).await;
     world.stats_when(&orders, |stats| stats.state == State::SinkDown).await;
-    assert_eq!(dead_letters(&world, &orders).await.len(), 10, "no letter is lost");
+    assert_eq!(dead_letters(&world, &orders).await.len(), 10, "no dead letter is lost");
     let world = world.crash().await;
     let again = world.redrive(&orders, 1, RedriveKind::Deliver, DeadLetterFilter::default()).await;
     assert_eq!((again.state, again.withdrawn, again.stayed), (RedriveState::Running, 0, 0));
@@ -170,21 +172,21 @@ async fn redrive_waits_out_an_outage_and_resumes_after_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cancelled_redrive_loses_no_letter_and_another_may_begin() {
+async fn cancelled_redrive_keeps_dead_letters_and_allows_new_redrive() {
     let mut setup = Setup::default();
     // Without an attempt limit, the failing key keeps the redrive running until it is cancelled.
     setup.delivery.retry.attempts_max = None;
-    let (world, orders) = with_letters_in(setup, 10).await;
+    let (world, orders) = with_dead_letters_in(setup, 10).await;
     world.sink("orders").heal_key(KeyHash::of("x"));
     world.sink("orders").fail_key(KeyHash::of("y"), busy("later"));
     world.redrive(&orders, 1, RedriveKind::Deliver, DeadLetterFilter::default()).await;
-    let refused = NewRedrive {
+    let second_redrive = NewRedrive {
         id: RedriveId::from_bytes([2; 16]),
         subscription: orders.id,
         kind: RedriveKind::Purge,
         filter: DeadLetterFilter::default(),
     };
-    assert!(world.delivery.start_redrive(orders.account, refused).await.is_err(), "one runs already");
+    assert!(world.delivery.start_redrive(orders.account, second_redrive).await.is_err(), "one runs already");
     world.redrive_when(&orders, 1, |redrive| redrive.withdrawn == 5).await;
     let id = RedriveId::from_bytes([1; 16]);
     let cancelled = world.delivery.cancel_redrive(orders.account, id).await.unwrap();
@@ -199,7 +201,7 @@ async fn cancelled_redrive_loses_no_letter_and_another_may_begin() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rate_limited_redrive_follows_a_sink_change() {
-    let (world, orders) = with_letters(2).await;
+    let (world, orders) = with_dead_letters(2).await;
     let old = world.sink("orders");
     POISON.iter().for_each(|key| old.heal_key(KeyHash::of(key)));
     let update = async |name| {
@@ -220,11 +222,11 @@ async fn rate_limited_redrive_follows_a_sink_change() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn twilio_profile_treats_a_404_during_a_redrive_as_a_rejection() {
-    let (world, orders) = with_letters(1).await;
+    let (world, orders) = with_dead_letters(1).await;
     world.use_twilio_profile(&orders).await;
     let sink = world.sink("orders");
     let why = Failure::new(Failure::HTTP_STATUS, "not found").with_status(404);
-    sink.fail_key(KeyHash::of("x"), Answer::SinkDown { after: None, why });
+    sink.fail_key(KeyHash::of("x"), SinkOutcome::SinkDown { after: None, why });
     let before = sink.attempts().started;
     let done = world.redrive_all(&orders, 1).await;
     assert_eq!((done.withdrawn, done.stayed, sink.attempts().started - before), (0, 1, 1));
@@ -233,7 +235,7 @@ async fn twilio_profile_treats_a_404_during_a_redrive_as_a_rejection() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn twilio_age_limit_does_not_apply_to_a_redrive() {
-    let (world, orders) = with_letters(0).await;
+    let (world, orders) = with_dead_letters(0).await;
     world.use_twilio_profile(&orders).await;
     world.machine.clock.advance_ms(5 * 3_600_000);
     let event = event("order", "a", 0, "{}");
@@ -245,7 +247,7 @@ async fn twilio_age_limit_does_not_apply_to_a_redrive() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redrive_counts_in_the_attempt_metrics_but_not_in_the_delivery_latency() {
-    let (world, orders) = with_letters(2).await;
+    let (world, orders) = with_dead_letters(2).await;
     world.sink("orders").heal_key(KeyHash::of("x"));
     let metrics = world.delivery.metrics().attempts["webhook"].clone();
     let counts = || {
@@ -260,7 +262,7 @@ async fn redrive_counts_in_the_attempt_metrics_but_not_in_the_delivery_latency()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redrive_waits_for_request_memory_and_does_not_send_after_a_pause() {
-    let (world, orders) = with_letters(1).await;
+    let (world, orders) = with_dead_letters(1).await;
     let sink = world.sink("orders");
     sink.heal_key(KeyHash::of("x"));
     let memory = world.delivery.context.limits.memory.of(orders.account);
@@ -278,7 +280,7 @@ async fn redrive_waits_for_request_memory_and_does_not_send_after_a_pause() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redrive_of_a_single_failing_dead_letter_stops_at_the_attempt_limit() {
-    let (world, orders) = with_letters(1).await;
+    let (world, orders) = with_dead_letters(1).await;
     let sink = world.sink("orders");
     sink.fail_key(KeyHash::of("x"), busy("later"));
     let before = sink.attempts().started;

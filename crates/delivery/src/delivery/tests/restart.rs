@@ -84,7 +84,7 @@ async fn retry_after_is_honored_across_a_restart() {
     let sink = world.sink("orders");
     let named = Duration::from_secs(2);
     let why = Failure::new(Failure::THROTTLED, "slow down");
-    sink.fail_next(1, Answer::Throttled { after: Some(named), why });
+    sink.fail_next(1, SinkOutcome::Throttled { after: Some(named), why });
     let begun = Instant::now();
     world.publish("order", &KEYS, 0..1).await;
     timeout(DEADLINE, sink.attempts_when(|attempts| attempts.started == 1)).await.expect("one is sent");
@@ -96,7 +96,7 @@ async fn retry_after_is_honored_across_a_restart() {
     assert!(!early || sink.attempts().started == 1, "{:?}", sink.attempts());
     timeout(DEADLINE, sink.attempts_when(|attempts| attempts.started > 1))
         .await
-        .expect("it is sent to again");
+        .expect("delivery to it resumes");
     assert!(begun.elapsed() >= named, "after {:?}", begun.elapsed());
     assert_eq!(world.settled(&orders, 50).await.delivered, 50);
 }

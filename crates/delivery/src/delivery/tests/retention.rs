@@ -27,9 +27,8 @@ async fn events_past_retention_become_dead_letters_before_the_log_is_trimmed() {
     let stats = world.settled(&orders, 400).await;
     assert_eq!(stats.delivered + stats.dead_lettered, 400);
     assert_eq!(stats.reasons, BTreeMap::from([("retention", stats.dead_lettered)]));
-    let letters =
-        world.queries().list_dead_letters(orders.account, DeadLetterQuery::default()).await.unwrap();
-    assert_eq!(letters.letters.len() as u64, stats.dead_lettered);
+    let listed = world.queries().list_dead_letters(orders.account, DeadLetterQuery::default()).await.unwrap();
+    assert_eq!(listed.dead_letters.len() as u64, stats.dead_lettered);
     check_order(&world.sink("orders").delivered());
     assert_eq!(world.stats(&orders).times.oldest_pending, None);
 }
@@ -40,12 +39,12 @@ async fn dead_letters_follow_the_retention_of_their_own_stream() {
     let orders = world.subscribe("orders", &["order"]).await;
     let why = Failure::new(Failure::HTTP_STATUS, "bad request").with_status(400);
     for key in KEYS {
-        world.sink("orders").fail_key(KeyHash::of(key), Answer::Rejected { why: why.clone() });
+        world.sink("orders").fail_key(KeyHash::of(key), SinkOutcome::Rejected { why: why.clone() });
     }
     for start in (0..100).step_by(10) {
         world.publish("order", &KEYS, start..start + 10).await;
     }
-    world.deliver_until_given_up(&orders, 100, 100).await;
+    world.deliver_until_dead_lettered(&orders, 100, 100).await;
     world.machine.clock.advance_ms(120_000);
     let mut ticks = interval(Duration::from_millis(5));
     let trimmed = async {
@@ -53,7 +52,7 @@ async fn dead_letters_follow_the_retention_of_their_own_stream() {
             ticks.tick().await;
             let page =
                 world.queries().list_dead_letters(orders.account, DeadLetterQuery::default()).await.unwrap();
-            if page.letters.len() < 100 {
+            if page.dead_letters.len() < 100 {
                 return;
             }
         }
@@ -129,14 +128,14 @@ async fn flood_is_rejected_between_retention_checks() {
     world.sink("orders").down();
     world.publish("order", &KEYS, 0..20).await;
     let (partition, mut number) = (world.home(&orders), 0);
-    let refused = loop {
+    let rejection = loop {
         if let Err(error) = flood(&world, partition, number).await {
             break error;
         }
-        assert!(partition.log_size_bytes() <= 80 << 10, "the flood goes on");
+        assert!(partition.log_size_bytes() <= 80 << 10, "the flood continues");
         number += 1;
     };
-    assert!(matches!(refused, AppendError::OverQuota { .. }), "{refused}");
+    assert!(matches!(rejection, AppendError::OverQuota { .. }), "{rejection}");
     assert_eq!(world.stats(&orders).pending, 20);
 }
 
@@ -147,7 +146,7 @@ async fn flood_is_rejected_before_it_evicts_events_of_another_account() {
     let partition = world.home(&orders);
     let log_start = || partition.positions().borrow().log_start;
     for number in 0..400 {
-        flood(&world, partition, number).await.expect("nobody else needs the room");
+        flood(&world, partition, number).await.expect("no other account needs the capacity");
     }
     timeout(DEADLINE, async {
         partition.positions().wait_for(|at| at.log_start > Offset::ZERO).await.map(drop)
@@ -159,13 +158,13 @@ async fn flood_is_rejected_before_it_evicts_events_of_another_account() {
     world.sink("orders").down();
     world.publish("order", &KEYS, 0..20).await;
     let mut numbers = 400..100_000;
-    let refused = loop {
-        let number = numbers.next().expect("the flood is refused in the end");
+    let rejection = loop {
+        let number = numbers.next().expect("the flood is eventually rejected");
         if let Err(error) = flood(&world, partition, number).await {
             break error;
         }
     };
-    assert!(matches!(refused, AppendError::OverQuota { .. }), "{refused}");
+    assert!(matches!(rejection, AppendError::OverQuota { .. }), "{rejection}");
     world.publish("order", &KEYS, 20..40).await;
     let held = world.stats_when(&orders, |stats| stats.matched == 40).await;
     assert_eq!((held.pending, held.dead_lettered, held.expired), (40, 0, 0));

@@ -28,15 +28,20 @@ pub(super) fn transition(
 }
 
 /// Records a written dead letter in the error log.
-pub(super) fn given_up(context: &LeaderContext, subscription: &Subscription, letter: &DeadLetterRequest) {
+pub(super) fn dead_lettered(
+    context: &LeaderContext,
+    subscription: &Subscription,
+    request: &DeadLetterRequest,
+) {
     let Some(route) = subscription.lock().sink.as_ref().map(|sink| subscription.route(sink)) else { return };
-    let code = if letter.reason == Reason::Retention { ErrorCode::EXPIRED } else { ErrorCode::DEAD_LETTERED };
-    let message = format!("an event was dead-lettered ({}): {}", letter.reason.name(), letter.detail);
+    let code =
+        if request.reason == Reason::Retention { ErrorCode::EXPIRED } else { ErrorCode::DEAD_LETTERED };
+    let message = format!("an event was dead-lettered ({}): {}", request.reason.name(), request.detail);
     context.delivery.sinks.recorder.error(
         route,
         code,
         &message,
-        Some(&letter.item.event.bytes),
+        Some(&request.item.event.bytes),
         context.partition.now(),
     );
 }

@@ -39,7 +39,7 @@ impl SinkPermits {
     }
 
     /// Releases the permit or stops waiting for one. An unneeded permit would count against the sink's rate limit.
-    pub(super) fn give_back(&mut self) {
+    pub(super) fn release(&mut self) {
         *self = Self::None;
     }
 

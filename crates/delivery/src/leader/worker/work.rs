@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The retry delay after a failed dead letter lookup.
-const LOOK_RETRY: Duration = Duration::from_secs(1);
+const LOOKUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A finished action.
 pub(super) enum Completion {
@@ -145,25 +145,25 @@ async fn written_reason(
     subscription: &Subscription,
     offset: Offset,
 ) -> Option<Reason> {
-    let may_have_letter = subscription.take_uncertain_letter(offset)
-        || context.may_have_letter(offset) && subscription.take_letter_look();
-    if !may_have_letter || planted(Bug::LetterForgotten) {
+    let may_have_dead_letter = subscription.take_uncertain_dead_letter(offset)
+        || context.may_have_dead_letter(offset) && subscription.take_dead_letter_lookup();
+    if !may_have_dead_letter || planted(Bug::DeadLetterForgotten) {
         return None;
     }
-    let key = letter_key(context, subscription, offset);
+    let key = dead_letter_key(context, subscription, offset);
     loop {
         match context.delivery.dead_letters.reason_of(subscription.account, &key).await {
             Ok(reason) => return reason,
             Err(error) => {
                 let id = subscription.id;
                 tracing::warn!(subscription = %id, %offset, %error, "failed to look up a dead letter; retrying in a second");
-                sleep(LOOK_RETRY).await;
+                sleep(LOOKUP_RETRY_DELAY).await;
             }
         }
     }
 }
 
-fn letter_key(context: &LeaderContext, subscription: &Subscription, offset: Offset) -> DeadLetterKey {
+fn dead_letter_key(context: &LeaderContext, subscription: &Subscription, offset: Offset) -> DeadLetterKey {
     DeadLetterKey {
         subscription: subscription.id,
         epoch: subscription.epoch,
@@ -197,7 +197,7 @@ pub(super) async fn write_dead_letter(
         return Ok(());
     }
     let record = DeadLetterRecord {
-        key: letter_key(context, subscription, event.offset),
+        key: dead_letter_key(context, subscription, event.offset),
         append_time: event.append_time,
         time: context.partition.now(),
         attempts: request.attempts,

@@ -23,14 +23,14 @@ pub(super) struct Totals {
     /// The number of events in flight. The other totals count keys.
     pub(super) busy: usize,
     /// The number of waiting keys whose first event is to be dead-lettered.
-    pub(super) given_up: usize,
+    pub(super) to_dead_letter: usize,
     pub(super) pending: u64,
     pub(super) buffered_bytes: usize,
 }
 
 /// Everything about a key that an index, a total or the replicated record depends on.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct KeySummary {
     pub(super) from: Offset,
     pub(super) attempts: u32,
     pub(super) pending: u64,
@@ -38,32 +38,32 @@ pub(super) struct Standing {
     phase: Phase,
     followers: usize,
     buffered_bytes: Option<usize>,
-    is_given_up: bool,
+    has_dead_letter_cause: bool,
 }
 
 impl KeyIndex {
-    pub(super) fn insert(&mut self, key: KeyHash, standing: &Standing) {
-        self.by_from.insert((standing.from, key));
-        if standing.phase == Phase::Waiting {
-            self.waiting(standing).insert((standing.retry_at_ms, key));
+    pub(super) fn insert(&mut self, key: KeyHash, summary: &KeySummary) {
+        self.by_from.insert((summary.from, key));
+        if summary.phase == Phase::Waiting {
+            self.waiting(summary).insert((summary.retry_at_ms, key));
         }
-        self.totals.add(standing);
+        self.totals.add(summary);
     }
 
-    pub(super) fn remove(&mut self, key: KeyHash, standing: &Standing) {
-        self.by_from.remove(&(standing.from, key));
-        if standing.phase == Phase::Waiting {
-            self.waiting(standing).remove(&(standing.retry_at_ms, key));
+    pub(super) fn remove(&mut self, key: KeyHash, summary: &KeySummary) {
+        self.by_from.remove(&(summary.from, key));
+        if summary.phase == Phase::Waiting {
+            self.waiting(summary).remove(&(summary.retry_at_ms, key));
         }
-        self.totals.subtract(standing);
+        self.totals.subtract(summary);
     }
 
-    fn waiting(&mut self, standing: &Standing) -> &mut BTreeSet<(u64, KeyHash)> {
-        if standing.buffered_bytes.is_some() { &mut self.buffered } else { &mut self.unread }
+    fn waiting(&mut self, summary: &KeySummary) -> &mut BTreeSet<(u64, KeyHash)> {
+        if summary.buffered_bytes.is_some() { &mut self.buffered } else { &mut self.unread }
     }
 }
 
-impl Standing {
+impl KeySummary {
     pub(super) fn of(parked: &ParkedKeyState) -> Self {
         let bytes = parked.buffer.iter().map(|event| event.bytes.len()).sum();
         Self {
@@ -74,40 +74,40 @@ impl Standing {
             phase: parked.phase,
             followers: parked.followers,
             buffered_bytes: (!parked.buffer.is_empty()).then_some(bytes),
-            is_given_up: parked.given_up.is_some(),
+            has_dead_letter_cause: parked.dead_letter_cause.is_some(),
         }
     }
 }
 
 impl Totals {
-    fn of(standing: &Standing) -> Self {
-        let phase = standing.phase;
+    fn of(summary: &KeySummary) -> Self {
+        let phase = summary.phase;
         Self {
             scanning: usize::from(phase == Phase::Scanning),
             queued: usize::from(phase == Phase::Queued),
-            busy: if phase == Phase::Busy { 1 + standing.followers } else { 0 },
-            given_up: usize::from(phase == Phase::Waiting && standing.is_given_up),
-            pending: standing.pending,
-            buffered_bytes: standing.buffered_bytes.unwrap_or(0),
+            busy: if phase == Phase::Busy { 1 + summary.followers } else { 0 },
+            to_dead_letter: usize::from(phase == Phase::Waiting && summary.has_dead_letter_cause),
+            pending: summary.pending,
+            buffered_bytes: summary.buffered_bytes.unwrap_or(0),
         }
     }
 
-    fn add(&mut self, standing: &Standing) {
-        let more = Self::of(standing);
+    fn add(&mut self, summary: &KeySummary) {
+        let more = Self::of(summary);
         self.scanning += more.scanning;
         self.queued += more.queued;
         self.busy += more.busy;
-        self.given_up += more.given_up;
+        self.to_dead_letter += more.to_dead_letter;
         self.pending += more.pending;
         self.buffered_bytes += more.buffered_bytes;
     }
 
-    fn subtract(&mut self, standing: &Standing) {
-        let less = Self::of(standing);
+    fn subtract(&mut self, summary: &KeySummary) {
+        let less = Self::of(summary);
         self.scanning -= less.scanning;
         self.queued -= less.queued;
         self.busy -= less.busy;
-        self.given_up -= less.given_up;
+        self.to_dead_letter -= less.to_dead_letter;
         self.pending -= less.pending;
         self.buffered_bytes -= less.buffered_bytes;
     }

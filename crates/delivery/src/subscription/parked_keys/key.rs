@@ -19,7 +19,7 @@ pub(in crate::subscription) struct ParkedKeyState {
     pub(in crate::subscription) followers: usize,
     pub(in crate::subscription) failures: KeyFailures,
     /// Set if the event at `from` must be dead-lettered and the write has not succeeded yet.
-    pub(in crate::subscription) given_up: Option<GivenUp>,
+    pub(in crate::subscription) dead_letter_cause: Option<DeadLetterCause>,
     /// The next events of the key, read from the log up to `scanned_to`.
     pub(in crate::subscription) buffer: VecDeque<BufferedEvent>,
     pub(in crate::subscription) scanned_to: Offset,
@@ -45,7 +45,7 @@ pub(in crate::subscription) struct KeyFailures {
 
 /// The reason an event is being dead-lettered.
 #[derive(Clone, Debug)]
-pub(in crate::subscription) struct GivenUp {
+pub(in crate::subscription) struct DeadLetterCause {
     pub(in crate::subscription) reason: Reason,
     pub(in crate::subscription) detail: String,
 }
@@ -71,7 +71,7 @@ impl ParkedKeyState {
             phase: Phase::Waiting,
             followers: 0,
             failures: KeyFailures::default(),
-            given_up: None,
+            dead_letter_cause: None,
             buffer: VecDeque::new(),
             scanned_to: from,
             append_time: None,
@@ -90,7 +90,7 @@ impl ParkedKeyState {
         self.scanned_to = self.scanned_to.max(offset.plus(1));
         self.from = self.buffer.front().map_or_else(|| offset.plus(1), |event| event.offset);
         self.append_time = self.buffer.front().map(|event| event.append_time);
-        (self.failures, self.given_up) = (KeyFailures::default(), None);
+        (self.failures, self.dead_letter_cause) = (KeyFailures::default(), None);
         (self.phase, self.retry_at_ms) = (Phase::Waiting, now_ms);
     }
 

@@ -37,11 +37,7 @@ fn one_sweep_at_a_time_begins_with_the_key_that_waits_longest() {
         assert_eq!(parked_keys.scanned(scanned(scan), Offset(40), 0), None);
     }
     let due = parked_keys.take_due(&permissions(10, 2));
-    assert_eq!(
-        due.candidates,
-        [KeyHash(2), KeyHash(3)],
-        "in the order of their waiting, as far as there is room"
-    );
+    assert_eq!(due.candidates, [KeyHash(2), KeyHash(3)], "in queue order, up to the capacity");
     assert!(due.sweep.is_empty());
 }
 
@@ -113,7 +109,7 @@ proptest! {
                     let all: Vec<_> = parked_keys.keys.iter()
                         .map(|(key, p)| (*key, p.from, p.failures.attempts, p.pending)).collect();
                     prop_assert_eq!(kept, all);
-                    prop_assert_eq!(parked_keys.propose(0), ParkedChanges::default(), "nothing is told twice");
+                    prop_assert_eq!(parked_keys.propose(0), ParkedChanges::default(), "nothing is proposed twice");
                 }
                 Step::ProposeNothing => {
                     parked_keys.forget_proposed();

@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use fanfare_model::AccountId;
 use fanfare_partition::{ParkedKey, RecordChange};
-use fanfare_sinks::{Abilities, Failure, Outcome as Answer};
+use fanfare_sinks::{Capabilities, Failure, Outcome as SinkOutcome};
 
-use self::world::{How, Memory, Work, World};
+use self::world::{Memory, Work, WorkResult, World};
 use super::{
     super::{
         buffered_event::DeadLetterRequest,
@@ -29,7 +29,7 @@ use crate::{
 };
 
 const WINDOW: usize = 6;
-pub(crate) const SINGLE: Abilities = Abilities {
+pub(crate) const SINGLE: Capabilities = Capabilities {
     batch_events_max: 1,
     batch_bytes_max: 1 << 20,
     event_bytes_max: 1 << 20,

@@ -22,22 +22,22 @@ fn settled_events_occupy_the_window_until_they_are_released() {
     let mut window = window(2, 1_000);
     window.admit(event(1, 1, 10));
     window.admit(event(2, 2, 10));
-    assert!(!window.has_room(10, 0));
+    assert!(!window.has_capacity(10, 0));
     assert!(window.settle(Offset(1)));
-    assert!(!window.has_room(10, 0), "the event may still be sent twice");
+    assert!(!window.has_capacity(10, 0), "the event may still be sent twice");
     window.release(1);
-    assert!(window.has_room(10, 0));
-    assert!(!window.has_room(10, 1), "one event outside the window is in flight");
+    assert!(window.has_capacity(10, 0));
+    assert!(!window.has_capacity(10, 1), "one event outside the window is in flight");
 }
 
 #[test]
 fn single_event_may_exceed_the_byte_limit() {
     let mut window = window(10, 100);
-    assert!(window.has_room(5_000, 0));
+    assert!(window.has_capacity(5_000, 0));
     window.admit(event(1, 1, 5_000));
-    assert!(!window.has_room(1, 0));
+    assert!(!window.has_capacity(1, 0));
     assert!(window.settle(Offset(1)));
-    assert!(window.has_room(100, 0), "bytes are free as soon as an event is settled");
+    assert!(window.has_capacity(100, 0), "bytes are free as soon as an event is settled");
 }
 
 #[test]
@@ -79,8 +79,8 @@ proptest! {
             match step {
                 Step::Admit { gap, key } => {
                     next += gap;
-                    prop_assert_eq!(window.has_room(1, 0), model.len() + settled < 8);
-                    if window.has_room(1, 0) {
+                    prop_assert_eq!(window.has_capacity(1, 0), model.len() + settled < 8);
+                    if window.has_capacity(1, 0) {
                         window.admit(event(next, key, 1));
                         model.push((next, key));
                     }

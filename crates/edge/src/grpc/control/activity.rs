@@ -137,7 +137,7 @@ fn attempt(record: AttemptRecord) -> v1::Attempt {
         duration: Duration::from_micros(record.duration_us).try_into().ok(),
         http_status: record.status.into(),
         failure: record.failure,
-        answer: record.answer,
+        response_body: record.response_body,
         omitted: record.omitted,
     }
 }

@@ -102,7 +102,7 @@ async fn list(
     let listed = control.list_dead_letters(tenant, wanted, page).await?;
     let mut dead_letters: Vec<_> = listed.items.into_iter().map(to_message).collect();
     if !is_full {
-        let stored = dead_letters.iter_mut().filter_map(|letter| letter.event.as_mut());
+        let stored = dead_letters.iter_mut().filter_map(|dead_letter| dead_letter.event.as_mut());
         stored.filter_map(|stored| stored.event.as_mut()).for_each(|event| event.data = None);
     }
     Ok(v1::ListDeadLettersResponse { dead_letters, next_page_token: list.token(listed.next) })

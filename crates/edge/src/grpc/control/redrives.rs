@@ -74,8 +74,8 @@ pub(super) fn message(redrive: &Redrive) -> v1::Redrive {
         filter: DeadLetterFilter::of(redrive).map(filter_message),
         state: state.into(),
         progress: Some(v1::RedriveProgress {
-            withdrawn_count: redrive.withdrawn,
-            stayed_count: redrive.stayed,
+            removed_count: redrive.withdrawn,
+            kept_count: redrive.stayed,
             percent,
         }),
         create_time: Some(to_api(redrive.created)),

@@ -103,7 +103,7 @@ impl v1::sink_service_server::SinkService for ControlServices {
     }
 }
 
-/// Protobuf's zero and empty values are absent settings.
+/// Converts a sink message to settings. Zero and empty values are treated as unset.
 fn settings(sink: v1::Sink) -> Result<SinkSettings, Problem> {
     let delivery = sink.delivery.unwrap_or_default();
     let count = |given: u32| Some(given).filter(|given| *given > 0);

@@ -156,7 +156,7 @@ impl RequestReader {
                 Some(permit)
             }
             Err(overloaded) => {
-                self.session.refuse(batch, request.len(), overloaded);
+                self.session.reject(batch, request.len(), overloaded);
                 None
             }
         }

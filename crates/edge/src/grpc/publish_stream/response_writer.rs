@@ -95,7 +95,7 @@ impl ResponseWriter {
 fn responses_not_read() -> Status {
     let message = "the client stopped reading responses, so the outcome of the events after the last response is \
         unknown: open a new stream and resend them with the same IDs";
-    Problem::new(Condition::AnswersNotTaken, message).into()
+    Problem::new(Condition::ResponsesNotRead, message).into()
 }
 
 /// Returns the results for a request whose events start at index `first` in the batch.

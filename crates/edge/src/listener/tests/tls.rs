@@ -1,7 +1,7 @@
 use std::fs;
 
 use fanfare_environment::Environment;
-use fanfare_testkit::{Authority, PemCertificate, eventually};
+use fanfare_testkit::{CertificateAuthority, PemCertificate, eventually};
 use fanfare_tls::CertificateFiles;
 use rustls::{
     ClientConfig, RootCertStore,
@@ -16,35 +16,35 @@ use super::*;
 /// A TLS listener and a client that trusts its CA.
 struct Encrypted {
     listener: Listener,
-    authority: Authority,
+    ca: CertificateAuthority,
     certificate: Arc<NodeCertificate>,
     connector: TlsConnector,
-    folder: TempDir,
+    dir: TempDir,
 }
 
-fn write(folder: &TempDir, pem: &PemCertificate) {
-    fs::write(folder.path().join("tls.crt"), &pem.certificate).unwrap();
-    fs::write(folder.path().join("tls.key"), &pem.private_key).unwrap();
+fn write(dir: &TempDir, pem: &PemCertificate) {
+    fs::write(dir.path().join("tls.crt"), &pem.certificate).unwrap();
+    fs::write(dir.path().join("tls.key"), &pem.private_key).unwrap();
 }
 
 impl Encrypted {
     async fn start(limits: ListenerLimits) -> Self {
-        let (authority, folder) = (Authority::new(), TempDir::new().unwrap());
-        write(&folder, &authority.sign("localhost"));
+        let (ca, dir) = (CertificateAuthority::new(), TempDir::new().unwrap());
+        write(&dir, &ca.sign("localhost"));
         let files = CertificateFiles {
             section: "listen.tls",
-            certificate: folder.path().join("tls.crt"),
-            private_key: folder.path().join("tls.key"),
+            certificate: dir.path().join("tls.crt"),
+            private_key: dir.path().join("tls.key"),
         };
         let certificate = Arc::new(NodeCertificate::load(files, Environment::system()).unwrap());
         let listener = Listener::start_with(limits, Some(certificate.clone())).await;
         listener.tasks.spawn(certificate.clone().keep_current(listener.stop.clone()));
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap()).unwrap();
+        roots.add(CertificateDer::from_pem_slice(ca.pem().as_bytes()).unwrap()).unwrap();
         let client = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
         let client = client.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
         let connector = TlsConnector::from(Arc::new(client.with_no_client_auth()));
-        Self { listener, authority, certificate, connector, folder }
+        Self { listener, ca, certificate, connector, dir }
     }
 
     async fn dial(&self) -> TlsStream<TcpStream> {
@@ -68,7 +68,7 @@ async fn reloaded_certificate_applies_to_new_connections_only() {
     let mut old = encrypted.listener.connect_over(stream).await;
     assert_eq!(old.call(CALL, whole(message(90_000))).await.unwrap(), "90005");
 
-    write(&encrypted.folder, &encrypted.authority.sign("localhost"));
+    write(&encrypted.dir, &encrypted.ca.sign("localhost"));
     encrypted.certificate.reload();
     let changed = async || {
         anyhow::ensure!(shown(&encrypted.dial().await) != before, "the old certificate is still presented");

@@ -19,11 +19,11 @@ async fn create(accounts: &Accounts, name: &str, parent_id: &str) -> Result<Acco
     let (name, parent_id) = (name.to_owned(), parent_id.to_owned());
     let account = Some(Account { name, parent_id, ..Account::default() });
     let request = CreateAccountRequest { account, ..Default::default() };
-    answer(accounts.clone().create_account(request)).await.map(|made| made.account.unwrap())
+    rpc(accounts.clone().create_account(request)).await.map(|created| created.account.unwrap())
 }
 
 async fn listed(accounts: &Accounts) -> Vec<String> {
-    let listed = answer(accounts.clone().list_accounts(ListAccountsRequest::default())).await.unwrap();
+    let listed = rpc(accounts.clone().list_accounts(ListAccountsRequest::default())).await.unwrap();
     let mut names: Vec<_> = listed.accounts.into_iter().map(|account| account.name).collect();
     names.sort();
     names
@@ -35,7 +35,7 @@ async fn key_of(node: &Node, key: &str, account: &str) -> Result<String, Status>
     let api_key =
         Some(ApiKey { role: v1::Role::Admin.into(), account_id: account.to_owned(), ..ApiKey::default() });
     let request = CreateApiKeyRequest { api_key, ..Default::default() };
-    answer(keys.create_api_key(request)).await.map(|made| made.secret)
+    rpc(keys.create_api_key(request)).await.map(|created| created.secret)
 }
 
 #[tokio::test]
@@ -60,17 +60,17 @@ async fn admin_can_access_own_account_and_subaccounts() {
     let before = node.catalog.view();
     for (caller, key, foreign) in [(&stranger, &other.key, &eu.id), (&child, &key, &parent)] {
         let id = || foreign.clone();
-        let refusals = [
-            answer(caller.clone().get_account(GetAccountRequest { id: id() })).await.map(drop),
-            answer(caller.clone().get_account_limits(GetAccountLimitsRequest { account_id: id() }))
+        let rejections = [
+            rpc(caller.clone().get_account(GetAccountRequest { id: id() })).await.map(drop),
+            rpc(caller.clone().get_account_limits(GetAccountLimitsRequest { account_id: id() }))
                 .await
                 .map(drop),
-            answer(caller.clone().delete_account(DeleteAccountRequest { id: id() })).await.map(drop),
+            rpc(caller.clone().delete_account(DeleteAccountRequest { id: id() })).await.map(drop),
             create(caller, "new", foreign).await.map(drop),
             key_of(&node, key, foreign).await.map(drop),
         ];
-        for refusal in refusals {
-            assert_eq!(refusal.unwrap_err().code(), Code::NotFound);
+        for rejection in rejections {
+            assert_eq!(rejection.unwrap_err().code(), Code::NotFound);
         }
     }
     assert_eq!(node.catalog.view(), before);
@@ -85,12 +85,12 @@ async fn subaccount_resources_require_subaccount_keys() {
     let operator = new_key(&node.catalog, acme.tenant.account(), Role::Operator).await;
     let sinks = |key: &str| SinkServiceClient::with_interceptor(node.channel.clone(), Bearer(key.to_owned()));
     let sink = Some(webhook("https://example.com/eu"));
-    let made = answer(sinks(&key).create_sink(v1::CreateSinkRequest { sink, ..Default::default() })).await;
-    let id = made.unwrap().sink.unwrap().id;
+    let created = rpc(sinks(&key).create_sink(v1::CreateSinkRequest { sink, ..Default::default() })).await;
+    let id = created.unwrap().sink.unwrap().id;
     for key in [&acme.key, &operator] {
-        let found = answer(sinks(key).get_sink(GetSinkRequest { id: id.clone() })).await;
+        let found = rpc(sinks(key).get_sink(GetSinkRequest { id: id.clone() })).await;
         assert_eq!(found.unwrap_err().code(), Code::NotFound);
-        let listed = answer(sinks(key).list_sinks(ListSinksRequest::default())).await.unwrap();
+        let listed = rpc(sinks(key).list_sinks(ListSinksRequest::default())).await.unwrap();
         assert!(listed.sinks.is_empty(), "{listed:?}");
     }
 }
@@ -105,12 +105,12 @@ async fn deleted_account_is_no_longer_accessible() {
     let key = key_of(&node, &acme.key, &eu.id).await.unwrap();
 
     let delete = async |id: &str| {
-        answer(own.clone().delete_account(DeleteAccountRequest { id: id.to_owned() })).await.map(drop)
+        rpc(own.clone().delete_account(DeleteAccountRequest { id: id.to_owned() })).await.map(drop)
     };
     let itself = delete(&parent).await.unwrap_err();
     assert_eq!((itself.code(), itself.message().contains("another account")), (Code::InvalidArgument, true));
     delete(&eu.id).await.unwrap();
-    let gone = answer(accounts(&node, &key).list_accounts(ListAccountsRequest::default())).await;
+    let gone = rpc(accounts(&node, &key).list_accounts(ListAccountsRequest::default())).await;
     assert_eq!(gone.unwrap_err().code(), Code::Unauthenticated);
     assert_eq!(delete(&eu.id).await.unwrap_err().code(), Code::NotFound);
     assert_eq!(listed(&own).await, ["acme"]);

@@ -25,12 +25,12 @@ pub(super) fn logs(node: &Node, caller: &Caller) -> ActivityServiceClient<Authen
     ActivityServiceClient::with_interceptor(node.channel.clone(), Bearer(caller.key.clone()))
 }
 
-async fn until<T>(mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let mut looks = tokio::time::interval(Duration::from_millis(20));
+async fn until<T>(mut check: impl AsyncFnMut() -> Option<T>) -> T {
+    let mut interval = tokio::time::interval(Duration::from_millis(20));
     let found = async {
         loop {
-            looks.tick().await;
-            if let Some(found) = look().await {
+            interval.tick().await;
+            if let Some(found) = check().await {
                 return found;
             }
         }
@@ -42,7 +42,7 @@ async fn until<T>(mut look: impl AsyncFnMut() -> Option<T>) -> T {
 async fn attempts(node: &Node, caller: &Caller, mut request: v1::ListAttemptsRequest) -> Vec<v1::Attempt> {
     let mut all = Vec::new();
     loop {
-        let page = answer(logs(node, caller).list_attempts(request.clone())).await.unwrap();
+        let page = rpc(logs(node, caller).list_attempts(request.clone())).await.unwrap();
         all.extend(page.attempts);
         request.page_token = page.next_page_token;
         if request.page_token.is_empty() {
@@ -57,12 +57,14 @@ pub(super) async fn status(node: &Node, caller: &Caller, subscription: &str, id:
         event_source: event(id).source,
         event_id: id.to_owned(),
     };
-    answer(logs(node, caller).get_event_status(request)).await.unwrap().status()
+    rpc(logs(node, caller).get_event_status(request)).await.unwrap().status()
 }
 
 fn unauthorized() -> Outcome {
-    let why =
-        Failure { answer: Some("who?".into()), ..Failure::new(Failure::HTTP_STATUS, "no").with_status(401) };
+    let why = Failure {
+        response_body: Some("who?".into()),
+        ..Failure::new(Failure::HTTP_STATUS, "no").with_status(401)
+    };
     Outcome::SinkDown { after: None, why }
 }
 
@@ -104,7 +106,7 @@ async fn failures_are_kept_deliveries_are_sampled_and_each_event_has_a_status() 
         Vec::from_iter(all.iter().map(|one| one.event_id.as_str())).join(" "),
         "bad 9 8 7 6 5 4 3 2 1 0"
     );
-    assert_eq!((all[0].http_status, all[0].answer.as_str(), all[0].omitted), (401, "who?", 2));
+    assert_eq!((all[0].http_status, all[0].response_body.as_str(), all[0].omitted), (401, "who?", 2));
     assert_eq!(all[1].http_status, 200);
     for (request, expected) in [
         (v1::ListAttemptsRequest { event_id: "9".to_owned(), ..any() }, &all[1..2]),
@@ -122,9 +124,9 @@ async fn failures_are_kept_deliveries_are_sampled_and_each_event_has_a_status() 
         assert_eq!(attempts(&node, &caller, request).await, expected);
     }
     assert_eq!(attempts(&node, &stranger, any()).await, []);
-    let page_token = answer(logs(&node, &caller).list_attempts(any())).await.unwrap().next_page_token;
+    let page_token = rpc(logs(&node, &caller).list_attempts(any())).await.unwrap().next_page_token;
     let foreign =
-        answer(logs(&node, &caller).list_errors(v1::ListErrorsRequest { page_token, ..Default::default() }))
+        rpc(logs(&node, &caller).list_errors(v1::ListErrorsRequest { page_token, ..Default::default() }))
             .await;
     assert_eq!(field(&foreign.unwrap_err()), "page_token");
 }
@@ -138,7 +140,7 @@ async fn errors_become_events_except_for_error_event_deliveries() {
     node.network.sink(HOOK).fail_next(100, unauthorized());
     node.publish(&caller, "paid", "1").await;
     let mut codes = until(async || {
-        let page = answer(logs(&node, &caller).list_errors(v1::ListErrorsRequest::default())).await.unwrap();
+        let page = rpc(logs(&node, &caller).list_errors(v1::ListErrorsRequest::default())).await.unwrap();
         (page.errors.len() >= 4).then(|| Vec::from_iter(page.errors.iter().map(|error| error.code)))
     })
     .await;
@@ -150,7 +152,7 @@ async fn errors_become_events_except_for_error_event_deliveries() {
     );
     // Once this change is listed, the writer has completed another round.
     caller.event_type("later").await;
-    answer(logs(&node, &caller).list_audit_records(v1::ListAuditRecordsRequest::default())).await.unwrap();
+    rpc(logs(&node, &caller).list_audit_records(v1::ListAuditRecordsRequest::default())).await.unwrap();
     assert_eq!(node.events.positions().borrow().high_watermark.0, 3);
 }
 
@@ -159,19 +161,19 @@ async fn each_change_is_audited_once_with_its_key_and_without_secrets() {
     let node = node().await;
     let (mut caller, stranger) = (node.caller("acme").await, node.caller("stranger").await);
     let create = v1::CreateSinkRequest { sink: Some(webhook(HOOK)), request_id: "once".to_owned() };
-    answer(caller.sinks.create_sink(create.clone())).await.unwrap();
-    let id = answer(caller.sinks.create_sink(create)).await.unwrap().sink.unwrap().id;
-    answer(
-        caller.sinks.rotate_sink_secret(v1::RotateSinkSecretRequest { id: id.clone(), ..Default::default() }),
-    )
+    rpc(caller.sinks.create_sink(create.clone())).await.unwrap();
+    let id = rpc(caller.sinks.create_sink(create)).await.unwrap().sink.unwrap().id;
+    rpc(caller
+        .sinks
+        .rotate_sink_secret(v1::RotateSinkSecretRequest { id: id.clone(), ..Default::default() }))
     .await
     .unwrap();
     let delete = v1::DeleteSinkRequest { id: id.clone(), ..Default::default() };
-    answer(caller.sinks.delete_sink(delete.clone())).await.unwrap();
-    answer(caller.sinks.delete_sink(delete)).await.unwrap_err();
+    rpc(caller.sinks.delete_sink(delete.clone())).await.unwrap();
+    rpc(caller.sinks.delete_sink(delete)).await.unwrap_err();
 
     let audit = async |caller| {
-        answer(logs(&node, caller).list_audit_records(v1::ListAuditRecordsRequest::default()))
+        rpc(logs(&node, caller).list_audit_records(v1::ListAuditRecordsRequest::default()))
             .await
             .unwrap()
             .records
@@ -200,42 +202,36 @@ async fn failure_records_are_isolated_between_tenants() {
     node.catalog.create_schema(owner.tenant, "Paid", "", "{}").await.unwrap();
     node.network.sink(HOOK).fail_next(1, unauthorized());
     node.publish(&owner, "paid", "bad").await;
-    let letters = async |caller: &Caller| {
-        answer(caller.dead_letters.clone().list_dead_letters(v1::ListDeadLettersRequest::default()))
+    let dead_letters = async |caller: &Caller| {
+        rpc(caller.dead_letters.clone().list_dead_letters(v1::ListDeadLettersRequest::default()))
             .await
             .unwrap()
             .dead_letters
     };
     let lengths = async |caller: &Caller| {
         [
-            letters(caller).await.len(),
+            dead_letters(caller).await.len(),
             attempts(&node, caller, v1::ListAttemptsRequest::default()).await.len(),
-            answer(logs(&node, caller).list_errors(v1::ListErrorsRequest::default()))
+            rpc(logs(&node, caller).list_errors(v1::ListErrorsRequest::default()))
                 .await
                 .unwrap()
                 .errors
                 .len(),
-            answer(caller.schemas.clone().list_schemas(v1::ListSchemasRequest::default()))
+            rpc(caller.schemas.clone().list_schemas(v1::ListSchemasRequest::default()))
                 .await
                 .unwrap()
                 .schemas
                 .len(),
-            answer(caller.sinks.clone().list_sinks(v1::ListSinksRequest::default()))
-                .await
-                .unwrap()
-                .sinks
-                .len(),
-            answer(caller.subscriptions.clone().list_subscriptions(v1::ListSubscriptionsRequest::default()))
+            rpc(caller.sinks.clone().list_sinks(v1::ListSinksRequest::default())).await.unwrap().sinks.len(),
+            rpc(caller.subscriptions.clone().list_subscriptions(v1::ListSubscriptionsRequest::default()))
                 .await
                 .unwrap()
                 .subscriptions
                 .len(),
-            answer(
-                caller
-                    .subscriptions
-                    .clone()
-                    .list_subscription_stats(v1::ListSubscriptionStatsRequest::default()),
-            )
+            rpc(caller
+                .subscriptions
+                .clone()
+                .list_subscription_stats(v1::ListSubscriptionStatsRequest::default()))
             .await
             .unwrap()
             .stats
@@ -243,7 +239,7 @@ async fn failure_records_are_isolated_between_tenants() {
         ]
     };
     until(async || (!lengths(&owner).await.contains(&0)).then_some(())).await;
-    let get = v1::GetDeadLetterRequest { id: letters(&owner).await.remove(0).id };
+    let get = v1::GetDeadLetterRequest { id: dead_letters(&owner).await.remove(0).id };
     let purge = v1::PurgeDeadLettersRequest { subscription_id, ..Default::default() };
     let child = node.catalog.create_subaccount(owner.tenant.account(), "child").await.unwrap().id;
     let stranger = node.caller("stranger").await.tenant.account();
@@ -257,18 +253,14 @@ async fn failure_records_are_isolated_between_tenants() {
         let mut other = node.caller_of(account, role).await;
         assert_eq!(lengths(&other).await, [0; 7], "{role:?}");
         assert_eq!(
-            answer(other.dead_letters.get_dead_letter(get.clone())).await.unwrap_err().code(),
+            rpc(other.dead_letters.get_dead_letter(get.clone())).await.unwrap_err().code(),
             Code::NotFound
         );
         if role != Role::Reader {
-            let id = answer(other.dead_letters.purge_dead_letters(purge.clone()))
-                .await
-                .unwrap()
-                .redrive
-                .unwrap()
-                .id;
+            let id =
+                rpc(other.dead_letters.purge_dead_letters(purge.clone())).await.unwrap().redrive.unwrap().id;
             until(async || {
-                let purge = answer(other.dead_letters.get_redrive(v1::GetRedriveRequest { id: id.clone() }))
+                let purge = rpc(other.dead_letters.get_redrive(v1::GetRedriveRequest { id: id.clone() }))
                     .await
                     .unwrap()
                     .redrive?;
@@ -276,11 +268,11 @@ async fn failure_records_are_isolated_between_tenants() {
             })
             .await;
         }
-        assert_eq!(letters(&owner).await.len(), 1);
+        assert_eq!(dead_letters(&owner).await.len(), 1);
     }
     let mut own = owner.dead_letters.clone();
-    assert_eq!(answer(own.list_redrives(v1::ListRedrivesRequest::default())).await.unwrap().redrives, []);
-    answer(own.get_dead_letter(get)).await.unwrap();
-    answer(own.purge_dead_letters(purge)).await.unwrap();
-    until(async || letters(&owner).await.is_empty().then_some(())).await;
+    assert_eq!(rpc(own.list_redrives(v1::ListRedrivesRequest::default())).await.unwrap().redrives, []);
+    rpc(own.get_dead_letter(get)).await.unwrap();
+    rpc(own.purge_dead_letters(purge)).await.unwrap();
+    until(async || dead_letters(&owner).await.is_empty().then_some(())).await;
 }

@@ -8,14 +8,14 @@ fn named(name: &str) -> EventType {
 
 async fn create(caller: &Caller, event_type: EventType) -> Result<EventType, Status> {
     let request = CreateEventTypeRequest { event_type: Some(event_type), ..Default::default() };
-    answer(caller.event_types.clone().create_event_type(request))
+    rpc(caller.event_types.clone().create_event_type(request))
         .await
         .map(|created| created.event_type.unwrap())
 }
 
 async fn update(caller: &Caller, event_type: EventType) -> Result<EventType, Status> {
     let request = UpdateEventTypeRequest { event_type: Some(event_type), update_mask: None };
-    answer(caller.event_types.clone().update_event_type(request))
+    rpc(caller.event_types.clone().update_event_type(request))
         .await
         .map(|updated| updated.event_type.unwrap())
 }
@@ -30,7 +30,7 @@ async fn an_event_type_is_created_read_changed_and_deleted() {
     let created = created.unwrap();
     assert_eq!((created.status(), created.description.as_str()), (EventTypeStatus::Available, "paid orders"));
     let get = || GetEventTypeRequest { name: "order.paid".to_owned() };
-    assert_eq!(answer(client.get_event_type(get())).await.unwrap().event_type, Some(created.clone()));
+    assert_eq!(rpc(client.get_event_type(get())).await.unwrap().event_type, Some(created.clone()));
 
     let change = EventType { status: EventTypeStatus::Deprecated.into(), ..created.clone() };
     let updated = update(&caller, change.clone()).await.unwrap();
@@ -44,15 +44,11 @@ async fn an_event_type_is_created_read_changed_and_deleted() {
     assert_eq!(summary(&nonsense).1, "ETAG_MISMATCH");
     update(&caller, EventType { etag: String::new(), ..change }).await.unwrap();
 
-    answer(
-        client.delete_event_type(DeleteEventTypeRequest {
-            name: "order.paid".to_owned(),
-            ..Default::default()
-        }),
-    )
+    rpc(client
+        .delete_event_type(DeleteEventTypeRequest { name: "order.paid".to_owned(), ..Default::default() }))
     .await
     .unwrap();
-    let gone = answer(client.get_event_type(get())).await.unwrap_err();
+    let gone = rpc(client.get_event_type(get())).await.unwrap_err();
     assert_eq!(summary(&gone), (Code::NotFound, "EVENT_TYPE_UNKNOWN".to_owned()));
     assert_eq!(gone.get_details_resource_info().unwrap().resource_name, "order.paid");
 }
@@ -91,7 +87,7 @@ async fn invalid_event_types_name_their_field() {
         assert_eq!(status.code(), Code::InvalidArgument, "{place}: {status}");
         assert_eq!(field(&status), place);
     }
-    let none = answer(caller.event_types.clone().create_event_type(CreateEventTypeRequest::default())).await;
+    let none = rpc(caller.event_types.clone().create_event_type(CreateEventTypeRequest::default())).await;
     assert_eq!(field(&none.unwrap_err()), "event_type");
     create(&caller, named("a")).await.unwrap();
     let exists = create(&caller, named("a")).await.unwrap_err();
@@ -103,7 +99,7 @@ async fn invalid_event_types_name_their_field() {
     let mut masked = async |path: &str| {
         let update_mask = Some(prost_types::FieldMask { paths: vec![path.to_owned()] });
         let request = UpdateEventTypeRequest { event_type: Some(named("a")), update_mask };
-        answer(client.update_event_type(request)).await.unwrap_err()
+        rpc(client.update_event_type(request)).await.unwrap_err()
     };
     for path in ["status", "*"] {
         assert_eq!(field(&masked(path).await), "event_type.status", "a status cannot be cleared");
@@ -123,7 +119,7 @@ async fn a_page_token_is_valid_for_its_own_list_only() {
     }
     let list = |page_size, page_token: String| {
         let mut client = caller.event_types.clone();
-        async move { answer(client.list_event_types(ListEventTypesRequest { page_size, page_token })).await }
+        async move { rpc(client.list_event_types(ListEventTypesRequest { page_size, page_token })).await }
     };
     let (mut names, mut token, mut pages) = (Vec::new(), String::new(), 0);
     loop {
@@ -137,7 +133,7 @@ async fn a_page_token_is_valid_for_its_own_list_only() {
     assert_eq!((names.join(""), pages), ("abcde".to_owned(), 3));
     let first = list(2, String::new()).await.unwrap().next_page_token;
     let other =
-        answer(caller.schemas.clone().list_schemas(ListSchemasRequest { page_size: 2, page_token: first }))
+        rpc(caller.schemas.clone().list_schemas(ListSchemasRequest { page_size: 2, page_token: first }))
             .await;
     assert_eq!(summary(&other.unwrap_err()), (Code::InvalidArgument, "PAGE_TOKEN_INVALID".to_owned()));
     let nonsense = list(2, "nonsense".to_owned()).await.unwrap_err();

@@ -15,12 +15,12 @@ async fn changed_limits_apply_to_the_next_resource() {
         let update_mask = Some(FieldMask { paths: paths.iter().map(|path| (*path).to_owned()).collect() });
         let account_id = account_id.to_owned();
         let request = UpdateAccountLimitsRequest { account_id, limits: Some(limits), update_mask };
-        answer(client.clone().update_account_limits(request)).await
+        rpc(client.clone().update_account_limits(request)).await
     };
     let sinks = |sinks_max| AccountLimits { sinks_max, ..AccountLimits::default() };
     let id = acme.tenant.account().to_string();
 
-    let found = answer(client.clone().get_account_limits(GetAccountLimitsRequest::default())).await.unwrap();
+    let found = rpc(client.clone().get_account_limits(GetAccountLimitsRequest::default())).await.unwrap();
     let every = found.limits.unwrap();
     assert_eq!((every.sinks_max, every.subscriptions_max), (Some(100), Some(100)));
     update("", sinks(Some(1)), &[]).await.unwrap();
@@ -31,8 +31,8 @@ async fn changed_limits_apply_to_the_next_resource() {
         for _ in 0..limit {
             caller.sink(webhook("https://example.com/")).await.unwrap();
         }
-        let refused = caller.sink(webhook("https://example.com/")).await.unwrap_err();
-        assert_eq!(summary(&refused), (Code::ResourceExhausted, "SINKS_LIMIT".to_owned()));
+        let rejected = caller.sink(webhook("https://example.com/")).await.unwrap_err();
+        assert_eq!(summary(&rejected), (Code::ResourceExhausted, "SINKS_LIMIT".to_owned()));
     }
 
     // A field that is in the mask but unset reverts to its default.
@@ -59,13 +59,13 @@ async fn publish_rate_limit_affects_only_its_account() {
     let limits = Some(AccountLimits { events_per_second_max: Some(1), ..AccountLimits::default() });
     let account_id = acme.tenant.account().to_string();
     let request = UpdateAccountLimitsRequest { account_id, limits, update_mask: None };
-    let updated = answer(client.update_account_limits(request)).await.unwrap().limits.unwrap();
+    let updated = rpc(client.update_account_limits(request)).await.unwrap().limits.unwrap();
     assert_eq!((updated.events_per_second_max, updated.bytes_per_second_max), (Some(1), None));
 
     let publish = async |caller: &Caller, ids: std::ops::Range<u32>| {
         let events = ids.map(|id| event(&id.to_string())).collect();
         let mut publisher = node.node.publisher(&caller.key);
-        let results = answer(publisher.publish_batch(PublishBatchRequest { events })).await.unwrap().results;
+        let results = rpc(publisher.publish_batch(PublishBatchRequest { events })).await.unwrap().results;
         results
             .iter()
             .filter(|result| matches!(result.outcome, Some(publish_result::Outcome::Position(_))))
@@ -76,8 +76,8 @@ async fn publish_rate_limit_affects_only_its_account() {
     assert_eq!(publish(&acme, 100..101).await, 0);
     assert_eq!(publish(&other, 0..100).await + publish(&other, 100..200).await, 200);
     let mut publisher = node.node.publisher(&acme.key);
-    let refused = answer(publisher.publish(PublishRequest { event: Some(event("x")) })).await.unwrap_err();
-    assert_eq!(summary(&refused), (Code::ResourceExhausted, "PUBLISH_RATE_LIMIT".to_owned()));
-    let retry = refused.get_details_retry_info().unwrap().retry_delay.unwrap();
+    let rejected = rpc(publisher.publish(PublishRequest { event: Some(event("x")) })).await.unwrap_err();
+    assert_eq!(summary(&rejected), (Code::ResourceExhausted, "PUBLISH_RATE_LIMIT".to_owned()));
+    let retry = rejected.get_details_retry_info().unwrap().retry_delay.unwrap();
     assert!(retry > Duration::from_secs(30), "{retry:?}");
 }

@@ -17,7 +17,7 @@ async fn account_names_resolve_only_within_the_callers_scope() {
     let get = async |caller: &Caller, name: &str| {
         let mut client =
             AccountServiceClient::with_interceptor(node.channel.clone(), Bearer(caller.key.clone()));
-        let found = answer(client.get_account(v1::GetAccountRequest { id: name.to_owned() })).await;
+        let found = rpc(client.get_account(v1::GetAccountRequest { id: name.to_owned() })).await;
         found.map(|found| found.account.unwrap().id)
     };
     assert_eq!(get(&acme, "staging").await.unwrap(), staging.id.to_string());

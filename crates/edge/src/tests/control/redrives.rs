@@ -7,8 +7,8 @@ use super::*;
 const SUBSCRIPTION: &str = "DF00000000000000000000000000000001";
 
 async fn purge(caller: &Caller, request: PurgeDeadLettersRequest) -> Result<Redrive, Status> {
-    let begun = answer(caller.dead_letters.clone().purge_dead_letters(request)).await;
-    begun.map(|begun| begun.redrive.unwrap())
+    let started = rpc(caller.dead_letters.clone().purge_dead_letters(request)).await;
+    started.map(|started| started.redrive.unwrap())
 }
 
 fn wanted(request_id: &str) -> PurgeDeadLettersRequest {
@@ -26,36 +26,36 @@ fn wanted(request_id: &str) -> PurgeDeadLettersRequest {
 async fn retried_purge_does_not_start_again() {
     let node = super::activity::node().await;
     let acme = node.caller("acme").await;
-    let begun = purge(&acme, wanted("monday")).await.unwrap();
-    assert_eq!((begun.subscription_id.as_str(), begun.kind()), (SUBSCRIPTION, RedriveKind::Purge));
-    assert_eq!(begun.filter.as_ref().unwrap().reasons, ["rejected"]);
-    assert_eq!(begun.state(), RedriveState::Done, "there are no dead letters");
-    assert_eq!(begun.progress, Some(RedriveProgress { withdrawn_count: 0, stayed_count: 0, percent: 100 }));
-    assert_eq!(purge(&acme, wanted("monday")).await.unwrap().id, begun.id);
-    assert_eq!(begun.account_id, acme.tenant.account().to_string());
+    let started = purge(&acme, wanted("monday")).await.unwrap();
+    assert_eq!((started.subscription_id.as_str(), started.kind()), (SUBSCRIPTION, RedriveKind::Purge));
+    assert_eq!(started.filter.as_ref().unwrap().reasons, ["rejected"]);
+    assert_eq!(started.state(), RedriveState::Done, "there are no dead letters");
+    assert_eq!(started.progress, Some(RedriveProgress { removed_count: 0, kept_count: 0, percent: 100 }));
+    assert_eq!(purge(&acme, wanted("monday")).await.unwrap().id, started.id);
+    assert_eq!(started.account_id, acme.tenant.account().to_string());
     let other = PurgeDeadLettersRequest { filter: None, ..wanted("monday") };
     let reused = purge(&acme, other).await.unwrap_err();
     assert_eq!(summary(&reused), (Code::AlreadyExists, "REQUEST_ID_REUSED".to_owned()));
-    assert_ne!(purge(&acme, wanted("")).await.unwrap().id, begun.id);
+    assert_ne!(purge(&acme, wanted("")).await.unwrap().id, started.id);
 
-    let mut letters = acme.dead_letters.clone();
-    let listed = answer(letters.list_redrives(ListRedrivesRequest::default())).await.unwrap();
+    let mut dead_letters = acme.dead_letters.clone();
+    let listed = rpc(dead_letters.list_redrives(ListRedrivesRequest::default())).await.unwrap();
     assert_eq!((listed.redrives.len(), listed.next_page_token.as_str()), (2, ""));
-    let got = answer(letters.get_redrive(GetRedriveRequest { id: begun.id.clone() })).await.unwrap();
-    assert_eq!(got.redrive.as_ref(), Some(&begun));
-    let cancelled = answer(letters.cancel_redrive(CancelRedriveRequest { id: begun.id.clone() })).await;
-    assert_eq!(cancelled.unwrap().redrive, Some(begun.clone()), "a finished purge is unchanged");
+    let got = rpc(dead_letters.get_redrive(GetRedriveRequest { id: started.id.clone() })).await.unwrap();
+    assert_eq!(got.redrive.as_ref(), Some(&started));
+    let cancelled = rpc(dead_letters.cancel_redrive(CancelRedriveRequest { id: started.id.clone() })).await;
+    assert_eq!(cancelled.unwrap().redrive, Some(started.clone()), "a finished purge is unchanged");
 
     let mut foreign = node.caller("other").await.dead_letters;
-    for refused in [
-        answer(foreign.get_redrive(GetRedriveRequest { id: begun.id.clone() })).await.map(drop),
-        answer(foreign.cancel_redrive(CancelRedriveRequest { id: begun.id.clone() })).await.map(drop),
+    for rejected in [
+        rpc(foreign.get_redrive(GetRedriveRequest { id: started.id.clone() })).await.map(drop),
+        rpc(foreign.cancel_redrive(CancelRedriveRequest { id: started.id.clone() })).await.map(drop),
     ] {
-        assert_eq!(summary(&refused.unwrap_err()).1, "REDRIVE_UNKNOWN");
+        assert_eq!(summary(&rejected.unwrap_err()).1, "REDRIVE_UNKNOWN");
     }
     let mut logs = super::activity::logs(&node, &acme);
-    let request = ListAuditRecordsRequest { name: begun.id, ..Default::default() };
-    let records = answer(logs.list_audit_records(request)).await.unwrap().records;
+    let request = ListAuditRecordsRequest { name: started.id, ..Default::default() };
+    let records = rpc(logs.list_audit_records(request)).await.unwrap().records;
     let requested =
         |record: &AuditRecord| record.after.parse::<serde_json::Value>().unwrap()["requested"].take();
     assert_eq!(
@@ -73,7 +73,7 @@ async fn redrive_with_unknown_subscription_or_invalid_filter_names_field() {
         subscription_id: SUBSCRIPTION.to_owned(),
         ..RedriveDeadLettersRequest::default()
     };
-    let unknown = answer(acme.dead_letters.clone().redrive_dead_letters(request)).await.unwrap_err();
+    let unknown = rpc(acme.dead_letters.clone().redrive_dead_letters(request)).await.unwrap_err();
     assert_eq!(summary(&unknown).1, "SUBSCRIPTION_UNKNOWN");
     let by_ids = |ids: &[&str]| DeadLetterFilter {
         ids: ids.iter().map(|id| (*id).to_owned()).collect(),
@@ -86,11 +86,11 @@ async fn redrive_with_unknown_subscription_or_invalid_filter_names_field() {
         ("filter.ids", by_ids(&many.iter().map(String::as_str).collect::<Vec<_>>())),
     ];
     for (field, filter) in cases {
-        let refused = purge(&acme, PurgeDeadLettersRequest { filter: Some(filter), ..wanted("") }).await;
-        assert_eq!(fields(&refused.unwrap_err()), [field]);
+        let rejected = purge(&acme, PurgeDeadLettersRequest { filter: Some(filter), ..wanted("") }).await;
+        assert_eq!(fields(&rejected.unwrap_err()), [field]);
     }
     for id in ["x".repeat(65), "a b".to_owned()] {
-        let refused = purge(&acme, PurgeDeadLettersRequest { request_id: id, ..wanted("") }).await;
-        assert_eq!(fields(&refused.unwrap_err()), ["request_id"]);
+        let rejected = purge(&acme, PurgeDeadLettersRequest { request_id: id, ..wanted("") }).await;
+        assert_eq!(fields(&rejected.unwrap_err()), ["request_id"]);
     }
 }

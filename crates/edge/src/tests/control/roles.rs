@@ -101,7 +101,7 @@ impl Objects {
             ..Subscription::default()
         };
         let request = CreateSubscriptionRequest { subscription: Some(subscription), ..Default::default() };
-        let subscription = answer(owner.subscriptions.clone().create_subscription(request)).await.unwrap();
+        let subscription = rpc(owner.subscriptions.clone().create_subscription(request)).await.unwrap();
         let key = new_key(&node.catalog, owner.tenant.account(), Role::Reader).await;
         let key = node.catalog.authenticate(&key).unwrap().key().to_string();
         let subaccount =
@@ -109,7 +109,7 @@ impl Objects {
         let (subscription, subaccount) = (subscription.subscription.unwrap().id, subaccount.id.to_string());
         let purge = PurgeDeadLettersRequest { subscription_id: subscription.clone(), ..Default::default() };
         let redrive =
-            answer(owner.dead_letters.clone().purge_dead_letters(purge)).await.unwrap().redrive.unwrap().id;
+            rpc(owner.dead_letters.clone().purge_dead_letters(purge)).await.unwrap().redrive.unwrap().id;
         Self { sink, used_sink, subscription, key, subaccount, redrive }
     }
 
@@ -302,7 +302,7 @@ async fn call(node: &Node, key: &str, method: &str, message: Vec<u8>) -> Result<
     let mut client = Grpc::new(InterceptedService::new(node.channel.clone(), Bearer(key.to_owned())));
     client.ready().await.unwrap();
     let path = PathAndQuery::try_from(format!("/fanfare.v1.{method}")).unwrap();
-    answer(client.unary(Request::new(message), path, RawCodec)).await
+    rpc(client.unary(Request::new(message), path, RawCodec)).await
 }
 
 #[tokio::test]
@@ -319,14 +319,14 @@ async fn roles_can_call_only_their_methods_and_denied_calls_change_nothing() {
             let (method, is_allowed) = (cells[0], cells[column + 1] != "-");
             let before = (node.catalog.view().revision, node.events.positions().borrow().high_watermark);
             let change = objects.change(method);
-            let answered = call(&node, &key, method, change.clone().unwrap_or_default()).await;
-            let code = answered.as_ref().map_or_else(Status::code, |()| Code::Ok);
-            let cell = format!("{method} by {}: {answered:?}", role.name());
+            let result = call(&node, &key, method, change.clone().unwrap_or_default()).await;
+            let code = result.as_ref().map_or_else(Status::code, |()| Code::Ok);
+            let cell = format!("{method} by {}: {result:?}", role.name());
             assert_eq!(code != Code::PermissionDenied, is_allowed, "{cell}");
             assert!(!matches!(code, Code::Unauthenticated | Code::Unimplemented), "{cell}");
             if is_allowed {
                 // The request must be valid, or the denied calls would prove nothing.
-                assert!(change.is_none() || answered.is_ok(), "{cell}");
+                assert!(change.is_none() || result.is_ok(), "{cell}");
             } else {
                 let after = (node.catalog.view().revision, node.events.positions().borrow().high_watermark);
                 assert_eq!(after, before, "{cell}");
@@ -362,12 +362,12 @@ async fn other_accounts_and_subaccounts_cannot_access_resources() {
             if objects.change(method).is_none() {
                 call(&node, &owner.key, method, request.clone()).await.expect(method);
             }
-            let refused = call(&node, &key, method, request).await.expect_err(method);
+            let rejected = call(&node, &key, method, request).await.expect_err(method);
             let expected = if cells[column + 1] == "-" { Code::PermissionDenied } else { Code::NotFound };
             assert_eq!(
-                (refused.code(), node.catalog.view().revision),
+                (rejected.code(), node.catalog.view().revision),
                 (expected, revision),
-                "{method} by {role:?}: {refused}"
+                "{method} by {role:?}: {rejected}"
             );
         }
     }

@@ -5,7 +5,7 @@ use super::*;
 async fn create(caller: &Caller, id: &str, document: &str) -> Result<Schema, Status> {
     let schema = Some(Schema { id: id.to_owned(), document: document.to_owned(), ..Schema::default() });
     let request = CreateSchemaRequest { schema, ..Default::default() };
-    answer(caller.schemas.clone().create_schema(request)).await.map(|created| created.schema.unwrap())
+    rpc(caller.schemas.clone().create_schema(request)).await.map(|created| created.schema.unwrap())
 }
 
 #[tokio::test]
@@ -19,31 +19,31 @@ async fn versions_are_numbered_immutable_and_have_a_dataschema_uri() {
         document: "true".to_owned(),
         ..Default::default()
     };
-    let second = answer(client.create_schema_version(request)).await.unwrap().version.unwrap();
+    let second = rpc(client.create_schema_version(request)).await.unwrap().version.unwrap();
     assert_eq!((second.version, second.dataschema.as_str()), (2, "urn:fanfare:schema:Order:2"));
     for (version, document) in [(1, "{ }"), (2, "true"), (0, "true")] {
         let request = GetSchemaVersionRequest { schema_id: "Order".to_owned(), version };
-        let found = answer(client.get_schema_version(request)).await.unwrap().version.unwrap();
-        assert_eq!(found.document, document, "byte for byte");
+        let found = rpc(client.get_schema_version(request)).await.unwrap().version.unwrap();
+        assert_eq!(found.document, document, "the bytes are unchanged");
     }
     let request = GetSchemaVersionRequest { schema_id: "Order".to_owned(), version: 3 };
-    let missing = answer(client.get_schema_version(request)).await.unwrap_err();
+    let missing = rpc(client.get_schema_version(request)).await.unwrap_err();
     assert_eq!(summary(&missing), (Code::NotFound, "SCHEMA_UNKNOWN".to_owned()));
 
     let request =
         |page_token| ListSchemaVersionsRequest { schema_id: "Order".to_owned(), page_size: 1, page_token };
-    let first = answer(client.list_schema_versions(request(String::new()))).await.unwrap();
-    let second = answer(client.list_schema_versions(request(first.next_page_token.clone()))).await.unwrap();
+    let first = rpc(client.list_schema_versions(request(String::new()))).await.unwrap();
+    let second = rpc(client.list_schema_versions(request(first.next_page_token.clone()))).await.unwrap();
     assert_eq!((first.versions[0].version, first.versions[0].document.as_str()), (1, ""));
     assert_eq!((second.versions[0].version, second.next_page_token.as_str()), (2, ""));
 
     let schema =
-        answer(client.get_schema(GetSchemaRequest { id: "Order".to_owned() })).await.unwrap().schema.unwrap();
+        rpc(client.get_schema(GetSchemaRequest { id: "Order".to_owned() })).await.unwrap().schema.unwrap();
     let request = |schema| UpdateSchemaRequest { schema: Some(schema), update_mask: None };
     let change = Schema { description: "orders".to_owned(), ..schema };
-    let updated = answer(client.update_schema(request(change.clone()))).await.unwrap().schema.unwrap();
+    let updated = rpc(client.update_schema(request(change.clone()))).await.unwrap().schema.unwrap();
     assert_eq!((updated.description.as_str(), updated.latest_version), ("orders", 2));
-    let stale = answer(client.update_schema(request(change))).await.unwrap_err();
+    let stale = rpc(client.update_schema(request(change))).await.unwrap_err();
     assert_eq!(summary(&stale).1, "ETAG_MISMATCH");
 }
 
@@ -56,33 +56,33 @@ async fn incompatible_version_is_rejected_with_counterexample() {
     assert_eq!(created.compatibility(), Compatibility::Backward);
     let order = EventType { name: "paid".to_owned(), schema_id: "Order".to_owned(), ..EventType::default() };
     let request = CreateEventTypeRequest { event_type: Some(order), ..Default::default() };
-    answer(caller.event_types.clone().create_event_type(request)).await.unwrap();
+    rpc(caller.event_types.clone().create_event_type(request)).await.unwrap();
     let sink = caller.sink(webhook("https://example.com/hook")).await.unwrap();
     let selectors = vec![Selector { r#type: "paid".to_owned(), version: None }];
     let subscription = Some(Subscription { sink_id: sink.id, selectors, ..Subscription::default() });
     let request = CreateSubscriptionRequest { subscription, ..Default::default() };
-    let subscribed = answer(caller.subscriptions.clone().create_subscription(request)).await.unwrap();
+    let subscribed = rpc(caller.subscriptions.clone().create_subscription(request)).await.unwrap();
 
     let add = async |max| {
         let (schema_id, document) = ("Order".to_owned(), document(max));
         let request = CreateSchemaVersionRequest { schema_id, document, ..Default::default() };
-        answer(caller.schemas.clone().create_schema_version(request)).await
+        rpc(caller.schemas.clone().create_schema_version(request)).await
     };
     let before = node.catalog.view();
-    let refused = add(5).await.unwrap_err();
-    assert_eq!(summary(&refused), (Code::FailedPrecondition, "SCHEMA_INCOMPATIBLE".to_owned()));
-    assert!(refused.message().contains(r#""minLength":6"#), "{refused}");
+    let rejected = add(5).await.unwrap_err();
+    assert_eq!(summary(&rejected), (Code::FailedPrecondition, "SCHEMA_INCOMPATIBLE".to_owned()));
+    assert!(rejected.message().contains(r#""minLength":6"#), "{rejected}");
     assert_eq!(node.catalog.view(), before);
     let added = add(20).await.unwrap();
     assert_eq!(added.subscription_ids, [subscribed.subscription.unwrap().id]);
 
     let schema = Schema { id: "Order".to_owned(), compatibility: 4, ..Schema::default() };
     let update = |schema| UpdateSchemaRequest { schema: Some(schema), update_mask: None };
-    let updated = answer(caller.schemas.clone().update_schema(update(schema.clone()))).await.unwrap();
+    let updated = rpc(caller.schemas.clone().update_schema(update(schema.clone()))).await.unwrap();
     assert_eq!(updated.schema.unwrap().compatibility(), Compatibility::None);
     add(5).await.expect("compatibility is no longer checked");
     let unknown =
-        answer(caller.schemas.clone().update_schema(update(Schema { compatibility: 9, ..schema }))).await;
+        rpc(caller.schemas.clone().update_schema(update(Schema { compatibility: 9, ..schema }))).await;
     assert_eq!(summary(&unknown.unwrap_err()).1, "REQUEST_INVALID");
 }
 
@@ -115,7 +115,7 @@ async fn unusable_documents_are_rejected_and_not_stored() {
     let remote = create(&caller, "Order", r#"{"$ref": "https://example.com/s.json"}"#).await.unwrap_err();
     assert!(remote.message().contains("https://example.com/s.json"), "the error names the URL");
     assert_eq!(field(&create(&caller, "a b", "{}").await.unwrap_err()), "schema.id");
-    let list = answer(caller.schemas.clone().list_schemas(ListSchemasRequest::default())).await.unwrap();
+    let list = rpc(caller.schemas.clone().list_schemas(ListSchemasRequest::default())).await.unwrap();
     assert_eq!(list.schemas, []);
 }
 
@@ -127,13 +127,13 @@ async fn a_schema_in_use_is_not_deleted() {
     let event_type =
         EventType { name: "order".to_owned(), schema_id: "Order".to_owned(), ..EventType::default() };
     let request = CreateEventTypeRequest { event_type: Some(event_type), ..Default::default() };
-    answer(caller.event_types.clone().create_event_type(request)).await.unwrap();
+    rpc(caller.event_types.clone().create_event_type(request)).await.unwrap();
     let delete = || DeleteSchemaRequest { id: "Order".to_owned(), ..Default::default() };
     let mut client = caller.schemas.clone();
-    let used = answer(client.delete_schema(delete())).await.unwrap_err();
+    let used = rpc(client.delete_schema(delete())).await.unwrap_err();
     assert_eq!(summary(&used), (Code::FailedPrecondition, "SCHEMA_IN_USE".to_owned()));
     assert!(used.message().contains("order"), "{used}");
     let request = DeleteEventTypeRequest { name: "order".to_owned(), ..Default::default() };
-    answer(caller.event_types.clone().delete_event_type(request)).await.unwrap();
-    answer(client.delete_schema(delete())).await.unwrap();
+    rpc(caller.event_types.clone().delete_event_type(request)).await.unwrap();
+    rpc(client.delete_schema(delete())).await.unwrap();
 }

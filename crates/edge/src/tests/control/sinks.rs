@@ -3,7 +3,7 @@ use fanfare_sinks::{Failure, Outcome};
 
 use super::*;
 
-fn of_webhook(sink: &Sink) -> WebhookSink {
+fn webhook_settings(sink: &Sink) -> WebhookSink {
     match sink.kind.clone() {
         Some(Kind::Webhook(webhook)) => webhook,
         other => panic!("{other:?}"),
@@ -33,7 +33,7 @@ fn kinesis(arn: &str, role_arn: &str) -> Sink {
 fn stored(node: &Node, caller: &Caller, id: &str) -> WebhookSink {
     let view = node.catalog.view();
     let sink = &view.account(caller.tenant.account()).unwrap().sinks[&id.parse().unwrap()];
-    of_webhook(&Sink { kind: fanfare_sinks::settings::decode(&sink.config).ok(), ..Sink::default() })
+    webhook_settings(&Sink { kind: fanfare_sinks::settings::decode(&sink.config).ok(), ..Sink::default() })
 }
 
 fn stored_secrets(node: &Node, caller: &Caller, id: &str) -> (String, Option<String>) {
@@ -52,28 +52,28 @@ async fn secrets_are_returned_only_on_creation() {
     let mut client = caller.sinks.clone();
     let created =
         caller.sink(with(|webhook| webhook.twilio_auth_token = Some("token".to_owned()))).await.unwrap();
-    let secret = of_webhook(&created).signing_secret;
+    let secret = webhook_settings(&created).signing_secret;
     assert!(secret.starts_with("whsec_"), "{secret}");
-    assert_eq!(of_webhook(&created).twilio_auth_token, None);
+    assert_eq!(webhook_settings(&created).twilio_auth_token, None);
     assert_eq!(stored_secrets(&node, &caller, &created.id), (secret.clone(), Some("token".to_owned())));
 
-    let got = answer(client.get_sink(GetSinkRequest { id: created.id.clone() })).await.unwrap().sink.unwrap();
-    let listed = answer(client.list_sinks(ListSinksRequest::default())).await.unwrap().sinks;
+    let got = rpc(client.get_sink(GetSinkRequest { id: created.id.clone() })).await.unwrap().sink.unwrap();
+    let listed = rpc(client.list_sinks(ListSinksRequest::default())).await.unwrap().sinks;
     let change = Sink { description: "new".to_owned(), ..got.clone() };
-    let updated = answer(client.update_sink(UpdateSinkRequest { sink: Some(change), update_mask: None }))
+    let updated = rpc(client.update_sink(UpdateSinkRequest { sink: Some(change), update_mask: None }))
         .await
         .unwrap()
         .sink
         .unwrap();
     for shown in [&got, &listed[0], &updated] {
-        let webhook = of_webhook(shown);
+        let webhook = webhook_settings(shown);
         assert_eq!((webhook.signing_secret.as_str(), webhook.twilio_auth_token), ("", None));
     }
     assert_eq!(updated.description, "new");
     assert_eq!(
         stored_secrets(&node, &caller, &created.id),
         (secret, Some("token".to_owned())),
-        "they are kept"
+        "an update keeps the secrets"
     );
 }
 
@@ -91,20 +91,20 @@ async fn update_changes_only_masked_fields() {
         let update_mask = (!paths.is_empty()).then_some(prost_types::FieldMask { paths });
         let request = UpdateSinkRequest { sink: Some(Sink { id: id.clone(), ..sink }), update_mask };
         let mut client = caller.sinks.clone();
-        async move { answer(client.update_sink(request)).await.map(|updated| updated.sink.unwrap()) }
+        async move { rpc(client.update_sink(request)).await.map(|updated| updated.sink.unwrap()) }
     };
-    let secret = of_webhook(&created).signing_secret;
+    let secret = webhook_settings(&created).signing_secret;
 
     let described = update(Sink { description: "new".to_owned(), ..Sink::default() }, &[]).await.unwrap();
-    assert_eq!((described.description.as_str(), of_webhook(&described).batch_events), ("new", true));
+    assert_eq!((described.description.as_str(), webhook_settings(&described).batch_events), ("new", true));
     let moved = update(webhook("https://example.com/b"), &[]).await.unwrap();
     assert_eq!(
-        (moved.description.as_str(), of_webhook(&moved).destination.as_str()),
+        (moved.description.as_str(), webhook_settings(&moved).destination.as_str()),
         ("new", "https://example.com/b")
     );
     let single = update(webhook(""), &["webhook.batch_events"]).await.unwrap();
     assert_eq!(
-        (of_webhook(&single).batch_events, of_webhook(&single).destination),
+        (webhook_settings(&single).batch_events, webhook_settings(&single).destination),
         (false, "https://example.com/b".to_owned())
     );
     assert_eq!(stored_secrets(&node, &caller, &created.id), (secret.clone(), Some("token".to_owned())));
@@ -112,13 +112,13 @@ async fn update_changes_only_masked_fields() {
     assert_eq!((replaced.description.as_str(), replaced.delivery.unwrap().timeout), ("", seconds(15)));
     assert_eq!(stored_secrets(&node, &caller, &created.id), (secret.clone(), Some("token".to_owned())));
     update(with(|webhook| webhook.twilio_auth_token = Some(String::new())), &[]).await.unwrap();
-    assert_eq!(stored_secrets(&node, &caller, &created.id).1, None, "a token that is empty is removed");
+    assert_eq!(stored_secrets(&node, &caller, &created.id).1, None, "an empty value removes the token");
     update(with(|webhook| webhook.twilio_auth_token = Some("token".to_owned())), &[]).await.unwrap();
     update(Sink::default(), &["webhook.twilio_auth_token"]).await.unwrap();
     assert_eq!(
         stored_secrets(&node, &caller, &created.id),
         (secret, None),
-        "a token that is named is removed"
+        "a masked but unset token is removed"
     );
 
     let table = [
@@ -129,13 +129,13 @@ async fn update_changes_only_masked_fields() {
         (kinesis(STREAM, ""), "kinesis.arn", "sink.kinesis.role_arn"),
     ];
     for (sink, path, place) in table {
-        let refused = update(sink, &[path]).await.unwrap_err();
-        assert_eq!(field(&refused), place, "{path}: {refused}");
-        assert!(place != "update_mask" || refused.message().contains(path), "{refused}");
+        let rejected = update(sink, &[path]).await.unwrap_err();
+        assert_eq!(field(&rejected), place, "{path}: {rejected}");
+        assert!(place != "update_mask" || rejected.message().contains(path), "{rejected}");
     }
 }
 
-/// A certificate and its key, in PEM.
+/// Returns a PEM certificate and its private key.
 fn client_certificate() -> (String, String) {
     let issued = rcgen::generate_simple_self_signed(vec!["sink".to_owned()]).unwrap();
     (issued.cert.pem(), issued.signing_key.serialize_pem())
@@ -164,36 +164,36 @@ async fn client_key_is_hidden_and_removed_with_its_certificate() {
         let update_mask = (!paths.is_empty()).then_some(prost_types::FieldMask { paths });
         let request = UpdateSinkRequest { sink: Some(Sink { id: created.id.clone(), ..sink }), update_mask };
         let mut client = caller.sinks.clone();
-        async move { answer(client.update_sink(request)).await.map(|updated| updated.sink.unwrap()) }
+        async move { rpc(client.update_sink(request)).await.map(|updated| updated.sink.unwrap()) }
     };
     let read = update(Sink { description: "new".to_owned(), ..Sink::default() }, &[]).await.unwrap();
     for shown in [&created, &read] {
-        let webhook = of_webhook(shown);
+        let webhook = webhook_settings(shown);
         assert_eq!((&webhook.client_certificate, webhook.client_key), (&one.0, None));
         assert!(webhook.client_certificate_expire_time.is_some());
     }
     update(read, &["*"]).await.unwrap();
-    assert_eq!(key(), Some(one.1.clone()), "it is kept by a sink that is sent back as it was read");
+    assert_eq!(key(), Some(one.1.clone()), "a read-modify-write update keeps the key");
 
     let exchanged = with(|webhook| webhook.client_certificate = other.0.clone());
-    let refused = update(exchanged, &[]).await.unwrap_err();
-    assert_eq!(field(&refused), "sink.webhook.client_key");
-    assert!(!refused.message().contains("BEGIN"), "{refused}");
+    let rejected = update(exchanged, &[]).await.unwrap_err();
+    assert_eq!(field(&rejected), "sink.webhook.client_key");
+    assert!(!rejected.message().contains("BEGIN"), "{rejected}");
     let lone = with(|webhook| webhook.client_key = Some(other.1.clone()));
-    let refused = caller.sink(lone).await.unwrap_err();
-    assert_eq!(field(&refused), "sink.webhook.client_certificate");
+    let rejected = caller.sink(lone).await.unwrap_err();
+    assert_eq!(field(&rejected), "sink.webhook.client_certificate");
     let (certificate, key_of_expired) = expired_certificate();
     let expired = with(|webhook| {
         (webhook.client_certificate, webhook.client_key) = (certificate, Some(key_of_expired));
     });
-    for refused in [caller.sink(expired.clone()).await.map(drop), update(expired, &[]).await.map(drop)] {
-        let refused = refused.unwrap_err();
-        assert_eq!(field(&refused), "sink.webhook.client_certificate");
-        assert!(refused.message().contains("expired"), "{refused}");
+    for rejected in [caller.sink(expired.clone()).await.map(drop), update(expired, &[]).await.map(drop)] {
+        let rejected = rejected.unwrap_err();
+        assert_eq!(field(&rejected), "sink.webhook.client_certificate");
+        assert!(rejected.message().contains("expired"), "{rejected}");
     }
 
     update(Sink::default(), &["webhook.client_certificate"]).await.unwrap();
-    assert_eq!(key(), None, "it goes with its certificate");
+    assert_eq!(key(), None, "removing the certificate removes the key");
 }
 
 #[tokio::test]
@@ -216,17 +216,17 @@ async fn delivery_settings_are_stored_updated_and_validated() {
         let sink = Sink { id: created.id.clone(), delivery: Some(delivery), ..Sink::default() };
         let update_mask = Some(prost_types::FieldMask { paths });
         let mut client = caller.sinks.clone();
-        async move { answer(client.update_sink(UpdateSinkRequest { sink: Some(sink), update_mask })).await }
+        async move { rpc(client.update_sink(UpdateSinkRequest { sink: Some(sink), update_mask })).await }
     };
     let slower = DeliverySettings { requests_per_second_max: 5, ..DeliverySettings::default() };
     let one = update(slower, &["delivery.requests_per_second_max"]).await.unwrap().sink.unwrap();
     assert_eq!(one.delivery, Some(DeliverySettings { requests_per_second_max: 5, ..given }));
     let all = update(slower, &["delivery"]).await.unwrap().sink.unwrap();
     let defaults = DeliverySettings { timeout: seconds(15), profile: given.profile, ..slower };
-    assert_eq!(all.delivery, Some(defaults), "the node decides about the others again");
-    let patient = DeliverySettings { timeout: seconds(20), ..DeliverySettings::default() };
-    let stream = caller.sink(Sink { delivery: Some(patient), ..kinesis(STREAM, ROLE) }).await.unwrap();
-    assert_eq!(stream.delivery.unwrap().timeout, seconds(20), "of a stream, too");
+    assert_eq!(all.delivery, Some(defaults), "omitted settings revert to their defaults");
+    let long_timeout = DeliverySettings { timeout: seconds(20), ..DeliverySettings::default() };
+    let stream = caller.sink(Sink { delivery: Some(long_timeout), ..kinesis(STREAM, ROLE) }).await.unwrap();
+    assert_eq!(stream.delivery.unwrap().timeout, seconds(20), "the timeout also applies to Kinesis sinks");
 
     let table = [
         (DeliverySettings { concurrency_max: 1025, ..given }, "sink.delivery.concurrency_max"),
@@ -249,10 +249,10 @@ async fn delivery_settings_are_stored_updated_and_validated() {
 async fn absent_webhook_settings_have_defaults() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
-    let created = of_webhook(&caller.sink(webhook("https://example.com/hook")).await.unwrap());
+    let created = webhook_settings(&caller.sink(webhook("https://example.com/hook")).await.unwrap());
     assert_eq!((created.method(), created.batch_events_max), (WebhookMethod::Post, 100));
     let given = caller.sink(with(|webhook| webhook.set_method(WebhookMethod::Put))).await.unwrap();
-    assert_eq!(of_webhook(&given).method(), WebhookMethod::Put);
+    assert_eq!(webhook_settings(&given).method(), WebhookMethod::Put);
 }
 
 #[tokio::test]
@@ -277,13 +277,13 @@ async fn invalid_sink_is_rejected_with_the_field_name() {
         assert_eq!(status.code(), Code::InvalidArgument, "{place}: {status}");
         assert_eq!(field(&status), place);
     }
-    let list = answer(caller.sinks.clone().list_sinks(ListSinksRequest::default())).await.unwrap();
+    let list = rpc(caller.sinks.clone().list_sinks(ListSinksRequest::default())).await.unwrap();
     assert_eq!(list.sinks, []);
 
     let sink = caller.sink(webhook("https://example.com/")).await.unwrap();
     let change = Sink { id: sink.id.clone(), ..webhook("https://10.0.0.1/") };
     let status =
-        answer(caller.sinks.clone().update_sink(UpdateSinkRequest { sink: Some(change), update_mask: None }))
+        rpc(caller.sinks.clone().update_sink(UpdateSinkRequest { sink: Some(change), update_mask: None }))
             .await
             .unwrap_err();
     assert_eq!(field(&status), "sink.webhook.destination");
@@ -297,11 +297,11 @@ async fn malformed_ids_and_unknown_ids_have_different_codes() {
     let table =
         [("", Code::InvalidArgument), ("DG1", Code::InvalidArgument), (nothing.as_str(), Code::NotFound)];
     for (id, code) in table {
-        let get =
-            answer(caller.sinks.clone().get_sink(GetSinkRequest { id: id.to_owned() })).await.unwrap_err();
-        let delete = answer(
-            caller.sinks.clone().delete_sink(DeleteSinkRequest { id: id.to_owned(), ..Default::default() }),
-        )
+        let get = rpc(caller.sinks.clone().get_sink(GetSinkRequest { id: id.to_owned() })).await.unwrap_err();
+        let delete = rpc(caller
+            .sinks
+            .clone()
+            .delete_sink(DeleteSinkRequest { id: id.to_owned(), ..Default::default() }))
         .await;
         assert_eq!((get.code(), delete.unwrap_err().code()), (code, code), "{id}");
     }
@@ -316,28 +316,30 @@ async fn credentials_in_a_destination_are_masked_and_survive_an_update() {
     let mut client = caller.sinks.clone();
     let created = caller.sink(webhook(SECRET)).await.unwrap();
     let id = created.id.clone();
-    let got = answer(client.get_sink(GetSinkRequest { id: id.clone() })).await.unwrap().sink.unwrap();
-    let listed = answer(client.list_sinks(ListSinksRequest::default())).await.unwrap().sinks;
+    let got = rpc(client.get_sink(GetSinkRequest { id: id.clone() })).await.unwrap().sink.unwrap();
+    let listed = rpc(client.list_sinks(ListSinksRequest::default())).await.unwrap().sinks;
     for shown in [&created, &got, &listed[0]] {
-        assert_eq!(of_webhook(shown).destination, SHOWN);
+        assert_eq!(webhook_settings(shown).destination, SHOWN);
     }
     for paths in [&[][..], &["*"], &["webhook.destination"]] {
         let paths: Vec<_> = paths.iter().map(|path| (*path).to_owned()).collect();
         let update_mask = Some(prost_types::FieldMask { paths });
         let sink = Some(Sink { etag: String::new(), ..got.clone() });
-        answer(client.update_sink(UpdateSinkRequest { sink, update_mask })).await.unwrap();
+        rpc(client.update_sink(UpdateSinkRequest { sink, update_mask })).await.unwrap();
         assert_eq!(stored(&node, &caller, &id).destination, SECRET);
     }
     let moved = Sink { id: id.clone(), ..webhook("https://user:***@example.com/moved") };
     let moved = UpdateSinkRequest { sink: Some(moved), update_mask: None };
-    assert_eq!(field(&answer(client.update_sink(moved)).await.unwrap_err()), "sink.webhook.destination");
+    assert_eq!(field(&rpc(client.update_sink(moved)).await.unwrap_err()), "sink.webhook.destination");
     assert_eq!(field(&caller.sink(webhook(SHOWN)).await.unwrap_err()), "sink.webhook.destination");
 
     let mut given = kinesis(STREAM, ROLE);
     if let Some(Kind::Kinesis(kinesis)) = &mut given.kind {
         kinesis.external_id = Some("secret".to_owned());
     }
-    let Some(Kind::Kinesis(shown)) = caller.sink(given).await.unwrap().kind else { panic!("a Kinesis sink") };
+    let Some(Kind::Kinesis(shown)) = caller.sink(given).await.unwrap().kind else {
+        panic!("expected a Kinesis sink")
+    };
     assert_eq!(shown.external_id, None);
 }
 
@@ -347,7 +349,7 @@ async fn rotation_returns_the_new_secret_once_and_keeps_the_old_one_temporarily(
     let caller = node.caller("acme").await;
     let mut client = caller.sinks.clone();
     let created = caller.sink(webhook("https://example.com/hook")).await.unwrap();
-    let old = of_webhook(&created).signing_secret;
+    let old = webhook_settings(&created).signing_secret;
     let hour = prost_types::Duration { seconds: 3600, nanos: 0 };
     let request = RotateSinkSecretRequest {
         id: created.id.clone(),
@@ -355,18 +357,18 @@ async fn rotation_returns_the_new_secret_once_and_keeps_the_old_one_temporarily(
         etag: created.etag.clone(),
         request_id: "rotation-1".to_owned(),
     };
-    let rotated = answer(client.rotate_sink_secret(request.clone())).await.unwrap().sink.unwrap();
-    let new = of_webhook(&rotated);
+    let rotated = rpc(client.rotate_sink_secret(request.clone())).await.unwrap().sink.unwrap();
+    let new = webhook_settings(&rotated);
     assert!(new.signing_secret.starts_with("whsec_") && new.signing_secret != old);
     assert!(new.previous_secret_expire_time.is_some());
-    let repeat = answer(client.rotate_sink_secret(request.clone())).await.unwrap().sink.unwrap();
-    assert_eq!(repeat, rotated, "a repeat makes no other secret, though its etag is of the past");
+    let repeat = rpc(client.rotate_sink_secret(request.clone())).await.unwrap().sink.unwrap();
+    assert_eq!(repeat, rotated, "a retry returns the same secret despite its stale etag");
     let stale = RotateSinkSecretRequest { request_id: String::new(), ..request.clone() };
-    assert_eq!(summary(&answer(client.rotate_sink_secret(stale)).await.unwrap_err()).1, "ETAG_MISMATCH");
+    assert_eq!(summary(&rpc(client.rotate_sink_secret(stale)).await.unwrap_err()).1, "ETAG_MISMATCH");
 
     let described = Sink { id: created.id.clone(), description: "new".to_owned(), ..Sink::default() };
     let described = UpdateSinkRequest { sink: Some(described), update_mask: None };
-    let kept = of_webhook(&answer(client.update_sink(described)).await.unwrap().sink.unwrap());
+    let kept = webhook_settings(&rpc(client.update_sink(described)).await.unwrap().sink.unwrap());
     assert_eq!(
         (kept.signing_secret.as_str(), kept.previous_secret_expire_time),
         ("", new.previous_secret_expire_time)
@@ -376,11 +378,11 @@ async fn rotation_returns_the_new_secret_once_and_keeps_the_old_one_temporarily(
     let end = prost_types::Duration::default();
     let end =
         RotateSinkSecretRequest { id: created.id.clone(), expire_after: Some(end), ..Default::default() };
-    let ended = of_webhook(&answer(client.rotate_sink_secret(end)).await.unwrap().sink.unwrap());
+    let ended = webhook_settings(&rpc(client.rotate_sink_secret(end)).await.unwrap().sink.unwrap());
     assert_eq!(ended.previous_secret_expire_time, None);
     let long = prost_types::Duration { seconds: 31 * 86_400, nanos: 0 };
     let long = RotateSinkSecretRequest { id: created.id, expire_after: Some(long), ..Default::default() };
-    assert_eq!(field(&answer(client.rotate_sink_secret(long)).await.unwrap_err()), "expire_after");
+    assert_eq!(field(&rpc(client.rotate_sink_secret(long)).await.unwrap_err()), "expire_after");
 }
 
 #[tokio::test]
@@ -390,16 +392,16 @@ async fn test_sink_reports_whether_the_receiver_accepts_events() {
     let mut client = caller.sinks.clone();
     let id = caller.sink(webhook("https://example.com/hook")).await.unwrap().id;
     let receiver = node.network.sink("https://example.com/hook");
-    answer(client.test_sink(TestSinkRequest { id: id.clone() })).await.unwrap();
+    rpc(client.test_sink(TestSinkRequest { id: id.clone() })).await.unwrap();
     let [event] = receiver.delivered().try_into().expect("one event");
     let event = fanfare_model::Event::parse(&event.bytes).unwrap();
     assert_eq!((event.event_type, event.source), ("com.twilio.eventstreams.test-event", "Sink"));
     let why = Failure::new(Failure::HTTP_STATUS, "Service Unavailable").with_status(503);
     receiver.fail_next(1, Outcome::Retry { after: None, why });
-    let failed = answer(client.test_sink(TestSinkRequest { id })).await.unwrap_err();
+    let failed = rpc(client.test_sink(TestSinkRequest { id })).await.unwrap_err();
     assert_eq!(summary(&failed).1, "SINK_TEST_FAILED");
     assert!(failed.message().contains("http_status 503: Service Unavailable"), "{failed}");
-    assert_eq!(receiver.attempts().started, 2, "nothing is tried again");
+    assert_eq!(receiver.attempts().started, 2, "test events are not retried");
 }
 
 #[tokio::test]
@@ -416,8 +418,8 @@ async fn header_values_are_hidden_and_survive_updates_that_omit_them() {
         .await
         .unwrap();
     let id = sink.id.clone();
-    assert_eq!(of_webhook(&sink).headers, [header("x-api-key", "")]);
-    answer(caller.sinks.update_sink(v1::UpdateSinkRequest { sink: Some(sink), update_mask: None }))
+    assert_eq!(webhook_settings(&sink).headers, [header("x-api-key", "")]);
+    rpc(caller.sinks.update_sink(v1::UpdateSinkRequest { sink: Some(sink), update_mask: None }))
         .await
         .unwrap();
     assert_eq!(stored(&node, &caller, &id).headers, [header("x-api-key", "hidden")]);

@@ -9,7 +9,7 @@ use super::{
 
 async fn list(caller: &Caller, page_size: u32, page_token: &str) -> ListSubscriptionStatsResponse {
     let request = ListSubscriptionStatsRequest { page_size, page_token: page_token.to_owned() };
-    answer(caller.subscriptions.clone().list_subscription_stats(request)).await.unwrap()
+    rpc(caller.subscriptions.clone().list_subscription_stats(request)).await.unwrap()
 }
 
 #[tokio::test]
@@ -23,7 +23,7 @@ async fn deleted_subscription_keeps_its_stats() {
     until(&caller, &id, |stats| stats.delivered == 1).await;
     let mut client = caller.subscriptions.clone();
     let pause = PauseSubscriptionRequest { id: id.clone(), ..Default::default() };
-    answer(client.pause_subscription(pause)).await.unwrap();
+    rpc(client.pause_subscription(pause)).await.unwrap();
     node.publish(&caller, "paid", "b").await;
     node.publish(&caller, "paid", "c").await;
     until(&caller, &id, |stats| stats.pending == 2).await;
@@ -31,7 +31,7 @@ async fn deleted_subscription_keeps_its_stats() {
     assert!(held.oldest_pending_time.is_some() && held.delete_time.is_none());
 
     let delete = DeleteSubscriptionRequest { id: id.clone(), ..Default::default() };
-    let deleted = answer(client.delete_subscription(delete)).await.unwrap();
+    let deleted = rpc(client.delete_subscription(delete)).await.unwrap();
     assert_eq!((deleted.cancelled, deleted.reconciling), (2, false));
     let last = stats(&caller, &id).await;
     assert_eq!((last.subscription_id.as_str(), last.state()), (id.as_str(), DeliveryState::Deleted));
@@ -42,8 +42,8 @@ async fn deleted_subscription_keeps_its_stats() {
 
     let other = node.caller("other").await;
     let mut foreign = other.subscriptions.clone();
-    let refused = answer(foreign.get_subscription_stats(GetSubscriptionStatsRequest { id })).await;
-    assert_eq!(summary(&refused.unwrap_err()), (Code::NotFound, "SUBSCRIPTION_UNKNOWN".to_owned()));
+    let rejected = rpc(foreign.get_subscription_stats(GetSubscriptionStatsRequest { id })).await;
+    assert_eq!(summary(&rejected.unwrap_err()), (Code::NotFound, "SUBSCRIPTION_UNKNOWN".to_owned()));
     assert_eq!(list(&other, 0, "").await.stats, []);
 }
 
@@ -58,7 +58,7 @@ async fn subscription_stats_are_paged_by_id() {
         ids.push(create(&caller, wanted(&sink.id, &["paid"]), None).await.unwrap().id);
     }
     let gone = DeleteSubscriptionRequest { id: ids[2].clone(), ..Default::default() };
-    answer(caller.subscriptions.clone().delete_subscription(gone)).await.unwrap();
+    rpc(caller.subscriptions.clone().delete_subscription(gone)).await.unwrap();
     ids.sort_unstable();
     let (mut listed, mut token) = (Vec::new(), String::new());
     loop {

@@ -48,7 +48,7 @@ async fn parent_receives_only_its_subaccounts_events_live_and_from_log() {
     assert_eq!(accounts(&node, 0..3).await, family);
     for (id, matched) in [(id.clone(), 3), (own, 1)] {
         let stats = parent.subscriptions.get_subscription_stats(v1::GetSubscriptionStatsRequest { id });
-        assert_eq!(answer(stats).await.unwrap().stats.unwrap().matched, matched);
+        assert_eq!(rpc(stats).await.unwrap().stats.unwrap().matched, matched);
     }
 
     node.publish(&far, "paid", "far").await;
@@ -59,16 +59,16 @@ async fn parent_receives_only_its_subaccounts_events_live_and_from_log() {
     let tomorrow = std::time::SystemTime::now() + Duration::from_secs(86_400);
     let start = Some(v1::StartPosition { start: Some(v1::start_position::Start::Time(tomorrow.into())) });
     let seek = v1::SeekSubscriptionRequest { id: id.clone(), start, ..Default::default() };
-    assert_eq!(field(&answer(parent.subscriptions.seek_subscription(seek)).await.unwrap_err()), "start.time");
+    assert_eq!(field(&rpc(parent.subscriptions.seek_subscription(seek)).await.unwrap_err()), "start.time");
 
     node.catalog.delete_account(far.tenant.account()).await.unwrap();
     let start = Some(v1::StartPosition { start: Some(v1::start_position::Start::Earliest(())) });
     let seek = v1::SeekSubscriptionRequest { id: id.clone(), start, ..Default::default() };
-    answer(parent.subscriptions.seek_subscription(seek)).await.unwrap();
+    rpc(parent.subscriptions.seek_subscription(seek)).await.unwrap();
     assert_eq!(accounts(&node, 4..8).await, family);
 
     let delete = v1::DeleteSubscriptionRequest { id: id.clone(), ..Default::default() };
-    answer(parent.subscriptions.delete_subscription(delete)).await.unwrap();
+    rpc(parent.subscriptions.delete_subscription(delete)).await.unwrap();
     assert!(node.node.events.iter().all(|partition| partition.attachment(id.parse().unwrap()).is_none()));
 }
 
@@ -77,13 +77,13 @@ async fn subaccount_cannot_subscribe_to_parent_or_siblings() {
     let node = Node::new().await;
     let mut child = subaccount(&node, &node.caller("parent").await, "child").await;
     let wanted = to_family(&child).await;
-    let refused = child.subscription(wanted.clone()).await.unwrap_err();
-    assert_eq!(field(&refused), "subscription.receive_events_from_subaccounts");
+    let rejected = child.subscription(wanted.clone()).await.unwrap_err();
+    assert_eq!(field(&rejected), "subscription.receive_events_from_subaccounts");
     let own = v1::Subscription { receive_events_from_subaccounts: false, ..wanted.clone() };
     let subscription = Some(v1::Subscription { id: child.subscription(own).await.unwrap().id, ..wanted });
     let update = v1::UpdateSubscriptionRequest { subscription, update_mask: None, drain_old_sink: false };
-    let refused = answer(child.subscriptions.update_subscription(update)).await.unwrap_err();
-    assert_eq!(field(&refused), "subscription.receive_events_from_subaccounts");
+    let rejected = rpc(child.subscriptions.update_subscription(update)).await.unwrap_err();
+    assert_eq!(field(&rejected), "subscription.receive_events_from_subaccounts");
 }
 
 #[tokio::test]

@@ -20,14 +20,14 @@ pub(super) async fn create(
         subscription: Some(Subscription { start, ..subscription }),
         ..Default::default()
     };
-    let created = answer(caller.subscriptions.clone().create_subscription(request)).await;
+    let created = rpc(caller.subscriptions.clone().create_subscription(request)).await;
     created.map(|created| created.subscription.unwrap())
 }
 
 pub(super) async fn stats(caller: &Caller, id: &str) -> SubscriptionStats {
     let request = GetSubscriptionStatsRequest { id: id.to_owned() };
     let stats =
-        answer(caller.subscriptions.clone().get_subscription_stats(request)).await.unwrap().stats.unwrap();
+        rpc(caller.subscriptions.clone().get_subscription_stats(request)).await.unwrap().stats.unwrap();
     let settled = stats.delivered + stats.dead_lettered + stats.expired + stats.cancelled;
     assert_eq!(stats.matched, settled + stats.pending, "every event is accounted for");
     stats
@@ -62,36 +62,36 @@ async fn a_subscription_delivers_pauses_resumes_and_ends() {
     assert!(!created.reconciling);
 
     let paused =
-        answer(client.pause_subscription(PauseSubscriptionRequest { id: id.clone(), ..Default::default() }))
+        rpc(client.pause_subscription(PauseSubscriptionRequest { id: id.clone(), ..Default::default() }))
             .await
             .unwrap();
     assert!(paused.subscription.unwrap().paused);
     node.publish(&caller, "paid", "b").await;
     until(&caller, &id, |stats| stats.pending == 1 && stats.state() == DeliveryState::Paused).await;
-    let resumed = answer(
-        client.resume_subscription(ResumeSubscriptionRequest { id: id.clone(), ..Default::default() }),
-    )
-    .await
-    .unwrap();
+    let resumed =
+        rpc(client.resume_subscription(ResumeSubscriptionRequest { id: id.clone(), ..Default::default() }))
+            .await
+            .unwrap();
     assert!(!resumed.subscription.unwrap().paused);
     until(&caller, &id, |stats| (stats.matched, stats.delivered) == (2, 2)).await;
 
-    let used = answer(
-        caller.sinks.clone().delete_sink(DeleteSinkRequest { id: sink.id.clone(), ..Default::default() }),
-    )
+    let used = rpc(caller
+        .sinks
+        .clone()
+        .delete_sink(DeleteSinkRequest { id: sink.id.clone(), ..Default::default() }))
     .await
     .unwrap_err();
     assert_eq!(summary(&used), (Code::FailedPrecondition, "SINK_IN_USE".to_owned()));
     let request = DeleteEventTypeRequest { name: "paid".to_owned(), ..Default::default() };
-    let used = answer(caller.event_types.clone().delete_event_type(request)).await.unwrap_err();
+    let used = rpc(caller.event_types.clone().delete_event_type(request)).await.unwrap_err();
     assert_eq!(summary(&used).1, "EVENT_TYPE_IN_USE");
 
-    answer(client.delete_subscription(DeleteSubscriptionRequest { id: id.clone(), ..Default::default() }))
+    rpc(client.delete_subscription(DeleteSubscriptionRequest { id: id.clone(), ..Default::default() }))
         .await
         .unwrap();
-    let gone = answer(client.get_subscription(GetSubscriptionRequest { id: id.clone() })).await.unwrap_err();
+    let gone = rpc(client.get_subscription(GetSubscriptionRequest { id: id.clone() })).await.unwrap_err();
     assert_eq!(summary(&gone), (Code::NotFound, "SUBSCRIPTION_UNKNOWN".to_owned()));
-    answer(caller.sinks.clone().delete_sink(DeleteSinkRequest { id: sink.id, ..Default::default() }))
+    rpc(caller.sinks.clone().delete_sink(DeleteSinkRequest { id: sink.id, ..Default::default() }))
         .await
         .unwrap();
 }
@@ -136,7 +136,7 @@ async fn seek_redelivers_events() {
     let seek = async |start| {
         let start = Some(StartPosition { start: Some(start) });
         let request = SeekSubscriptionRequest { id: id.clone(), start, ..Default::default() };
-        answer(caller.subscriptions.clone().seek_subscription(request)).await
+        rpc(caller.subscriptions.clone().seek_subscription(request)).await
     };
     let sought = seek(Start::Earliest(())).await.unwrap().subscription.unwrap();
     assert_eq!((sought.id.as_str(), sought.sink_id.as_str()), (id.as_str(), sink.id.as_str()));
@@ -147,7 +147,7 @@ async fn seek_redelivers_events() {
     let ahead = seek(at(0, 99)).await.unwrap_err();
     assert_eq!(summary(&ahead), (Code::OutOfRange, "OFFSET_AHEAD".to_owned()));
     let request = SeekSubscriptionRequest { id: id.clone(), ..Default::default() };
-    let nowhere = answer(caller.subscriptions.clone().seek_subscription(request)).await.unwrap_err();
+    let nowhere = rpc(caller.subscriptions.clone().seek_subscription(request)).await.unwrap_err();
     assert_eq!(summary(&nowhere).1, "REQUEST_INVALID");
 }
 
@@ -219,9 +219,9 @@ async fn an_update_replaces_types_and_sink() {
     };
     let mut client = caller.subscriptions.clone();
     let updated =
-        answer(client.update_subscription(update(change.clone()))).await.unwrap().subscription.unwrap();
+        rpc(client.update_subscription(update(change.clone()))).await.unwrap().subscription.unwrap();
     assert_eq!((updated.sink_id.as_str(), updated.selectors[0].r#type.as_str()), (to.as_str(), "sent"));
-    let stale = answer(client.update_subscription(update(change))).await.unwrap_err();
+    let stale = rpc(client.update_subscription(update(change))).await.unwrap_err();
     assert_eq!(summary(&stale).1, "ETAG_MISMATCH");
     node.publish(&caller, "paid", "a").await;
     node.publish(&caller, "sent", "b").await;
@@ -242,17 +242,17 @@ async fn committed_change_is_returned_without_partition_confirmation() {
 
     let mut client = caller.subscriptions.clone();
     let id = created.id.clone();
-    let got = answer(client.get_subscription(GetSubscriptionRequest { id: id.clone() })).await.unwrap();
+    let got = rpc(client.get_subscription(GetSubscriptionRequest { id: id.clone() })).await.unwrap();
     assert_eq!(got.subscription.unwrap(), created);
-    let list = answer(client.list_subscriptions(ListSubscriptionsRequest::default())).await.unwrap();
+    let list = rpc(client.list_subscriptions(ListSubscriptionsRequest::default())).await.unwrap();
     assert_eq!(list.subscriptions, [created], "the subscription is created once");
     let paused =
-        answer(client.pause_subscription(PauseSubscriptionRequest { id: id.clone(), ..Default::default() }))
+        rpc(client.pause_subscription(PauseSubscriptionRequest { id: id.clone(), ..Default::default() }))
             .await
             .unwrap();
     let paused = paused.subscription.unwrap();
     assert!(paused.paused && paused.reconciling);
-    let deleted = answer(client.delete_subscription(DeleteSubscriptionRequest { id, ..Default::default() }))
+    let deleted = rpc(client.delete_subscription(DeleteSubscriptionRequest { id, ..Default::default() }))
         .await
         .unwrap();
     assert!(deleted.reconciling);
@@ -265,16 +265,16 @@ async fn omitted_version_is_pinned_to_latest() {
     let document = || r#"{"type": "object"}"#.to_owned();
     let schema = Some(Schema { id: "Order".to_owned(), document: document(), ..Schema::default() });
     let mut schemas = caller.schemas.clone();
-    answer(schemas.create_schema(CreateSchemaRequest { schema, ..Default::default() })).await.unwrap();
+    rpc(schemas.create_schema(CreateSchemaRequest { schema, ..Default::default() })).await.unwrap();
     let add = || CreateSchemaVersionRequest {
         schema_id: "Order".to_owned(),
         document: document(),
         ..Default::default()
     };
-    answer(schemas.create_schema_version(add())).await.unwrap();
+    rpc(schemas.create_schema_version(add())).await.unwrap();
     let paid = EventType { name: "paid".to_owned(), schema_id: "Order".to_owned(), ..EventType::default() };
     let request = CreateEventTypeRequest { event_type: Some(paid), ..Default::default() };
-    answer(caller.event_types.clone().create_event_type(request)).await.unwrap();
+    rpc(caller.event_types.clone().create_event_type(request)).await.unwrap();
     caller.event_type("free").await;
 
     let sink = caller.sink(webhook(HOOK)).await.unwrap();
@@ -284,12 +284,12 @@ async fn omitted_version_is_pinned_to_latest() {
     };
     let pinned = [Some(Version::SchemaVersion(2)), Some(Version::AsPublished(()))];
     assert_eq!(versions(&created), pinned);
-    answer(schemas.create_schema_version(add())).await.unwrap();
+    rpc(schemas.create_schema_version(add())).await.unwrap();
     let mut client = caller.subscriptions.clone();
     let change = Subscription { id: created.id, description: "d".to_owned(), ..Subscription::default() };
     let request =
         UpdateSubscriptionRequest { subscription: Some(change), update_mask: None, drain_old_sink: false };
-    let described = answer(client.update_subscription(request)).await.unwrap().subscription.unwrap();
+    let described = rpc(client.update_subscription(request)).await.unwrap().subscription.unwrap();
     assert_eq!(versions(&described), pinned, "a later version changes nothing");
 
     let as_published = Selector { r#type: "paid".to_owned(), version: Some(Version::AsPublished(())) };
@@ -302,7 +302,7 @@ async fn stats_fail_if_a_partition_is_unavailable() {
     let node = Node::with(CatalogOptions { partitions: 2, ..CatalogOptions::default() }).await;
     let here = node.caller("here").await;
     let elsewhere = node.caller("elsewhere").await;
-    let mut answers = Vec::new();
+    let mut results = Vec::new();
     for caller in [&here, &elsewhere] {
         caller.event_type("paid").await;
         let sink = caller.sink(webhook(HOOK)).await.unwrap().id.parse().unwrap();
@@ -319,12 +319,12 @@ async fn stats_fail_if_a_partition_is_unavailable() {
         let created = node.catalog.create_subscription(caller.tenant, new, fanfare_model::StartAt::Next);
         let id = created.await.unwrap().id.to_string();
         let request = GetSubscriptionStatsRequest { id };
-        answers.push(answer(caller.subscriptions.clone().get_subscription_stats(request)).await);
+        results.push(rpc(caller.subscriptions.clone().get_subscription_stats(request)).await);
     }
-    assert!(answers[0].is_ok(), "{answers:?}");
-    let refused = answers[1].as_ref().unwrap_err();
-    assert_eq!(summary(refused), (Code::Unavailable, "NO_LEADER".to_owned()));
-    assert!(refused.message().contains("events/1"), "{refused}");
+    assert!(results[0].is_ok(), "{results:?}");
+    let rejected = results[1].as_ref().unwrap_err();
+    assert_eq!(summary(rejected), (Code::Unavailable, "NO_LEADER".to_owned()));
+    assert!(rejected.message().contains("events/1"), "{rejected}");
 }
 
 #[tokio::test]
@@ -335,7 +335,7 @@ async fn dead_letters_are_listed_with_their_event() {
     let sink = caller.sink(webhook(HOOK)).await.unwrap();
     let created = create(&caller, wanted(&sink.id, &["paid"]), None).await.unwrap();
     let other = create(&caller, wanted(&sink.id, &["paid"]), None).await.unwrap();
-    let why = Failure { class: "http_status", status: 422, message: "no".to_owned(), answer: None };
+    let why = Failure { class: "http_status", status: 422, message: "no".to_owned(), response_body: None };
     node.network.sink(HOOK).fail_next(1_000, Outcome::Rejected { why });
     node.publish(&caller, "paid", "bad").await;
     until(&caller, &created.id, |stats| stats.dead_lettered == 1).await;
@@ -348,57 +348,55 @@ async fn dead_letters_are_listed_with_their_event() {
         page_token,
         ..Default::default()
     };
-    let own =
-        answer(client.list_dead_letters(list(&created.id, 10, String::new()))).await.unwrap().dead_letters;
+    let own = rpc(client.list_dead_letters(list(&created.id, 10, String::new()))).await.unwrap().dead_letters;
     assert_eq!(own.len(), 1);
     assert_eq!((own[0].subscription_id.as_str(), own[0].reason.as_str()), (created.id.as_str(), "rejected"));
     let stored = own[0].event.clone().unwrap();
     assert_eq!(stored.position, Some(Position { partition: 0, offset: 0 }));
     assert_eq!(stored.event.unwrap().id, "bad");
     let request = GetDeadLetterRequest { id: own[0].id.clone() };
-    let got = answer(client.get_dead_letter(request)).await.unwrap().dead_letter;
+    let got = rpc(client.get_dead_letter(request)).await.unwrap().dead_letter;
     let full =
         ListDeadLettersRequest { view: DeadLetterView::Full.into(), ..list(&created.id, 1, String::new()) };
-    let full = answer(client.list_dead_letters(full)).await.unwrap().dead_letters;
+    let full = rpc(client.list_dead_letters(full)).await.unwrap().dead_letters;
     assert_eq!(got.as_ref(), full.first());
-    let data = |letter: &DeadLetter| letter.event.clone().unwrap().event.unwrap().data;
+    let data = |dead_letter: &DeadLetter| dead_letter.event.clone().unwrap().event.unwrap().data;
     assert!(
         data(&own[0]).is_none() && data(&full[0]).is_some(),
         "lists omit event data unless it is requested"
     );
     let newest =
         ListDeadLettersRequest { order: DeadLetterOrder::NewestFirst.into(), ..list("", 10, String::new()) };
-    let newest = answer(client.list_dead_letters(newest)).await.unwrap().dead_letters;
-    let mut oldest =
-        answer(client.list_dead_letters(list("", 10, String::new()))).await.unwrap().dead_letters;
+    let newest = rpc(client.list_dead_letters(newest)).await.unwrap().dead_letters;
+    let mut oldest = rpc(client.list_dead_letters(list("", 10, String::new()))).await.unwrap().dead_letters;
     oldest.reverse();
     assert_eq!((newest.len(), &newest), (2, &oldest));
     let reasons = vec!["attempts_exhausted".to_owned()];
     let filter = Some(DeadLetterFilter { reasons, ..Default::default() });
     let none = ListDeadLettersRequest { filter, ..list("", 10, String::new()) };
-    assert_eq!(answer(client.list_dead_letters(none)).await.unwrap().dead_letters, []);
+    assert_eq!(rpc(client.list_dead_letters(none)).await.unwrap().dead_letters, []);
     let unknown = ListDeadLettersRequest { order: 9, ..list("", 10, String::new()) };
-    assert_eq!(field(&answer(client.list_dead_letters(unknown)).await.unwrap_err()), "order");
+    assert_eq!(field(&rpc(client.list_dead_letters(unknown)).await.unwrap_err()), "order");
 
-    let first = answer(client.list_dead_letters(list("", 1, String::new()))).await.unwrap();
-    let second = answer(client.list_dead_letters(list("", 1, first.next_page_token.clone()))).await.unwrap();
+    let first = rpc(client.list_dead_letters(list("", 1, String::new()))).await.unwrap();
+    let second = rpc(client.list_dead_letters(list("", 1, first.next_page_token.clone()))).await.unwrap();
     assert_eq!((first.dead_letters.len(), second.dead_letters.len()), (1, 1));
     assert_ne!(first.dead_letters[0].id, second.dead_letters[0].id);
     let elsewhere =
-        answer(client.list_dead_letters(list(&created.id, 1, first.next_page_token))).await.unwrap_err();
+        rpc(client.list_dead_letters(list(&created.id, 1, first.next_page_token))).await.unwrap_err();
     assert_eq!(summary(&elsewhere).1, "PAGE_TOKEN_INVALID", "a token is valid only for the same arguments");
     for (id, code) in [("", Code::InvalidArgument), ("0123", Code::NotFound)] {
         let status =
-            answer(client.get_dead_letter(GetDeadLetterRequest { id: id.to_owned() })).await.unwrap_err();
+            rpc(client.get_dead_letter(GetDeadLetterRequest { id: id.to_owned() })).await.unwrap_err();
         assert_eq!(status.code(), code, "{id}");
     }
 }
 
 #[tokio::test]
 async fn requests_that_need_a_damaged_partition_name_it() {
-    let (events, letters) = (PartitionId::events(0), PartitionId::dead_letters(0));
+    let (events, dead_letters) = (PartitionId::events(0), PartitionId::dead_letters(0));
     let options = CatalogOptions { partitions: 1, ..CatalogOptions::default() };
-    let node = Node::on(damaged(&[events, letters]).await, options).await;
+    let node = Node::on(damaged(&[events, dead_letters]).await, options).await;
     let caller = node.caller("acme").await;
     caller.event_type("paid").await;
     let sink = caller.sink(webhook(HOOK)).await.unwrap();
@@ -408,15 +406,15 @@ async fn requests_that_need_a_damaged_partition_name_it() {
     assert!(created.reconciling, "the subscription exists but is not yet in effect");
     let id = created.id.clone();
     let stats = client.get_subscription_stats(GetSubscriptionStatsRequest { id });
-    let stats = answer(stats).await.unwrap_err();
+    let stats = rpc(stats).await.unwrap_err();
     let request = ListDeadLettersRequest::default();
-    let listed = answer(caller.dead_letters.clone().list_dead_letters(request)).await.unwrap_err();
-    for (refused, partition) in [(stats, events), (listed, letters)] {
-        assert_eq!(summary(&refused), (Code::DataLoss, "PARTITION_DAMAGED".to_owned()), "{refused}");
-        let place = refused.get_details_error_info().unwrap().metadata;
+    let listed = rpc(caller.dead_letters.clone().list_dead_letters(request)).await.unwrap_err();
+    for (rejected, partition) in [(stats, events), (listed, dead_letters)] {
+        assert_eq!(summary(&rejected), (Code::DataLoss, "PARTITION_DAMAGED".to_owned()), "{rejected}");
+        let place = rejected.get_details_error_info().unwrap().metadata;
         assert_eq!(place["partition"], partition.to_string());
         assert_eq!((place["first_offset"].as_str(), place["end_offset"].as_str()), ("0", "1"));
-        assert!(!refused.message().contains("/data"), "the error reveals a file path: {refused}");
+        assert!(!rejected.message().contains("/data"), "the error reveals a file path: {rejected}");
     }
 }
 
@@ -434,13 +432,13 @@ async fn request_id_makes_changes_idempotent() {
         }),
         request_id: "deploy-1".to_owned(),
     };
-    let first = answer(client.create_subscription(request("a"))).await.unwrap().subscription.unwrap();
-    let repeat = answer(client.create_subscription(request("a"))).await.unwrap().subscription.unwrap();
+    let first = rpc(client.create_subscription(request("a"))).await.unwrap().subscription.unwrap();
+    let repeat = rpc(client.create_subscription(request("a"))).await.unwrap().subscription.unwrap();
     assert_eq!(first, repeat);
-    let other = answer(client.create_subscription(request("b"))).await.unwrap_err();
+    let other = rpc(client.create_subscription(request("b"))).await.unwrap_err();
     assert_eq!(summary(&other), (Code::AlreadyExists, "REQUEST_ID_REUSED".to_owned()));
     assert_eq!(field(&other), "request_id");
-    let listed = answer(client.list_subscriptions(ListSubscriptionsRequest::default())).await.unwrap();
+    let listed = rpc(client.list_subscriptions(ListSubscriptionsRequest::default())).await.unwrap();
     assert_eq!(listed.subscriptions, std::slice::from_ref(&first));
 
     let pause = |etag: &str, request_id: &str| PauseSubscriptionRequest {
@@ -448,19 +446,17 @@ async fn request_id_makes_changes_idempotent() {
         etag: etag.to_owned(),
         request_id: request_id.to_owned(),
     };
-    let paused =
-        answer(client.pause_subscription(pause(&first.etag, "p"))).await.unwrap().subscription.unwrap();
+    let paused = rpc(client.pause_subscription(pause(&first.etag, "p"))).await.unwrap().subscription.unwrap();
     let resume = ResumeSubscriptionRequest { id: first.id.clone(), ..Default::default() };
-    answer(client.resume_subscription(resume)).await.unwrap();
-    let repeat =
-        answer(client.pause_subscription(pause(&first.etag, "p"))).await.unwrap().subscription.unwrap();
+    rpc(client.resume_subscription(resume)).await.unwrap();
+    let repeat = rpc(client.pause_subscription(pause(&first.etag, "p"))).await.unwrap().subscription.unwrap();
     assert!(paused.paused && !repeat.paused, "a late retry does not pause again");
-    let stale = answer(client.pause_subscription(pause(&first.etag, ""))).await.unwrap_err();
+    let stale = rpc(client.pause_subscription(pause(&first.etag, ""))).await.unwrap_err();
     assert_eq!(summary(&stale).1, "ETAG_MISMATCH");
     let delete = |etag: &str| DeleteSubscriptionRequest { id: first.id.clone(), etag: etag.to_owned() };
     assert_eq!(
-        summary(&answer(client.delete_subscription(delete(&first.etag))).await.unwrap_err()).1,
+        summary(&rpc(client.delete_subscription(delete(&first.etag))).await.unwrap_err()).1,
         "ETAG_MISMATCH"
     );
-    answer(client.delete_subscription(delete(&repeat.etag))).await.unwrap();
+    rpc(client.delete_subscription(delete(&repeat.etag))).await.unwrap();
 }

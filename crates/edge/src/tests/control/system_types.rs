@@ -4,12 +4,12 @@ use super::*;
 
 async fn create(caller: &Caller, event_type: v1::EventType) -> Result<(), Status> {
     let request = v1::CreateEventTypeRequest { event_type: Some(event_type), ..Default::default() };
-    answer(caller.event_types.clone().create_event_type(request)).await.map(drop)
+    rpc(caller.event_types.clone().create_event_type(request)).await.map(drop)
 }
 
 async fn delete(caller: &Caller) -> Result<(), Status> {
     let request = v1::DeleteEventTypeRequest { name: "paid".to_owned(), ..Default::default() };
-    answer(caller.event_types.clone().delete_event_type(request)).await.map(drop)
+    rpc(caller.event_types.clone().delete_event_type(request)).await.map(drop)
 }
 
 /// Adds a schema version and returns the affected subscriptions.
@@ -19,15 +19,13 @@ async fn add_version(caller: &Caller) -> Result<Vec<String>, Status> {
         document: "{}".to_owned(),
         ..Default::default()
     };
-    answer(caller.schemas.clone().create_schema_version(request)).await.map(|added| added.subscription_ids)
+    rpc(caller.schemas.clone().create_schema_version(request)).await.map(|added| added.subscription_ids)
 }
 
 async fn publish(node: &Node, caller: &Caller) -> Result<(), Status> {
     let event =
         CloudEvent { r#type: "paid".to_owned(), data: Some(Data::TextData("7".to_owned())), ..event("1") };
-    answer(node.node.publisher(&caller.key).publish(v1::PublishRequest { event: Some(event) }))
-        .await
-        .map(drop)
+    rpc(node.node.publisher(&caller.key).publish(v1::PublishRequest { event: Some(event) })).await.map(drop)
 }
 
 #[tokio::test]
@@ -85,15 +83,15 @@ async fn restricted_type_requires_matching_sink_kind() {
         subscription: Some(choice(&sink, "old.*")),
         request_id: "once".to_owned(),
     };
-    answer(caller.subscriptions.clone().create_subscription(once.clone())).await.unwrap();
+    rpc(caller.subscriptions.clone().create_subscription(once.clone())).await.unwrap();
     let status = v1::EventTypeStatus::Restricted.into();
     create(&caller, v1::EventType { name: "old.paid".to_owned(), status, ..Default::default() })
         .await
         .unwrap();
-    answer(caller.subscriptions.clone().create_subscription(once)).await.expect("a repeat");
+    rpc(caller.subscriptions.clone().create_subscription(once)).await.expect("a retry succeeds");
     for chosen in ["kinesis", "*", "old.*"] {
-        let refused = caller.subscription(choice(&sink, chosen)).await.unwrap_err();
-        assert_eq!(field(&refused), "subscription.selectors[0].type");
+        let rejected = caller.subscription(choice(&sink, chosen)).await.unwrap_err();
+        assert_eq!(field(&rejected), "subscription.selectors[0].type");
     }
     caller.subscription(choice(&sink, "webhook")).await.unwrap();
 }

@@ -358,9 +358,9 @@ fn overlay(content: &mut Vec<u8>, at: u64, bytes: &[u8], keep: Keep) {
         content[at..at + bytes.len()].copy_from_slice(bytes);
         return;
     };
-    for (place, byte) in bytes.iter().enumerate() {
-        if mask >> ((at + place) / SECTOR_BYTES % 64) & 1 == 1 {
-            content[at + place] = *byte;
+    for (byte_index, byte) in bytes.iter().enumerate() {
+        if mask >> ((at + byte_index) / SECTOR_BYTES % 64) & 1 == 1 {
+            content[at + byte_index] = *byte;
         }
     }
 }

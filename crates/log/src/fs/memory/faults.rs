@@ -25,14 +25,14 @@ impl Failure {
 pub(super) enum SyncFault {
     Fail(Failure),
     /// The sync reports success anyway.
-    Lie,
+    Dropped,
 }
 
 impl SyncFault {
     pub(super) fn into_result(self) -> io::Result<()> {
         match self {
             Self::Fail(failure) => Err(failure.error()),
-            Self::Lie => Ok(()),
+            Self::Dropped => Ok(()),
         }
     }
 }
@@ -62,8 +62,8 @@ impl Faults {
         self.sync = Some(Pending { passing, fault: SyncFault::Fail(failure) });
     }
 
-    pub(super) fn lie_at_sync(&mut self, passing: u64) {
-        self.sync = Some(Pending { passing, fault: SyncFault::Lie });
+    pub(super) fn drop_sync(&mut self, passing: u64) {
+        self.sync = Some(Pending { passing, fault: SyncFault::Dropped });
     }
 
     pub(super) fn is_pending(&self) -> bool {

@@ -41,7 +41,7 @@ fn id_is_deduplicated_only_within_its_account_and_window() {
     insert(&mut window, 2, 3, 1_101, &["c"]);
     assert_eq!([get(&window, 1, "a"), get(&window, 1, "b")], [None, None]);
     assert_eq!([get(&window, 2, "a"), get(&window, 2, "c")], [Some(2), Some(3)]);
-    assert_eq!(window.shortened_ms(), None, "all that the window asks for");
+    assert_eq!(window.shortened_ms(), None, "the window is not shortened");
 }
 
 #[test]

@@ -150,7 +150,7 @@ impl LeaderForwarder {
                 self.leave_route().await;
             }
             // Asked now and not when it was queued: an earlier append of the same order may have failed in the meantime.
-            if append.request.completion.is_void() {
+            if append.request.completion.is_invalidated() {
                 let error = AppendError::EarlierFailed { partition: self.parts.id };
                 return append.request.completion.complete(Err(error));
             }
@@ -299,7 +299,7 @@ async fn outcome_of(
     match given_up.run_until_cancelled(timeout(ANSWER_WAIT_MAX, response.received())).await {
         Some(Ok(Ok(body))) => message::decode_outcome(partition, &body),
         // The other node did not take it.
-        Some(Ok(Err(PeerError::Refused { .. }))) => Err(AppendError::NotLeader { partition, leader: None }),
+        Some(Ok(Err(PeerError::Rejected { .. }))) => Err(AppendError::NotLeader { partition, leader: None }),
         Some(Ok(Err(_)) | Err(_)) | None => Err(AppendError::Unknown { partition }),
     }
 }

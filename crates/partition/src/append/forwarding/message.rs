@@ -218,7 +218,7 @@ pub(super) fn encode_command_outcome(outcome: &Result<(), CommandError>) -> Vec<
             out.u8(1)
         }
         Err(CommandError::Unknown) => out.u8(2),
-        Err(CommandError::Refused(refusal)) => {
+        Err(CommandError::Rejected(refusal)) => {
             let number = REFUSALS.iter().position(|known| known == refusal).expect("every refusal is listed");
             out.u8(3).u8(u8::try_from(number).expect("there are few refusals"))
         }
@@ -235,7 +235,7 @@ pub(crate) fn decode_command_outcome(partition: PartitionId, body: &[u8]) -> Res
             1 => Err(CommandError::NotLeader { partition }),
             3 => {
                 let refusal = REFUSALS.get(usize::from(fields.u8()?)).ok_or(CodecError::Value("refusal"))?;
-                Err(CommandError::Refused(*refusal))
+                Err(CommandError::Rejected(*refusal))
             }
             _ => Err(CommandError::Unknown),
         })
@@ -332,9 +332,9 @@ mod tests {
         }
         assert!(matches!(decode_outcome(partition, &[]), Err(AppendError::Unknown { .. })));
         for refusal in REFUSALS {
-            let encoded = encode_command_outcome(&Err(CommandError::Refused(refusal)));
+            let encoded = encode_command_outcome(&Err(CommandError::Rejected(refusal)));
             let decoded = decode_command_outcome(partition, &encoded);
-            assert!(matches!(decoded, Err(CommandError::Refused(other)) if other == refusal), "{refusal}");
+            assert!(matches!(decoded, Err(CommandError::Rejected(other)) if other == refusal), "{refusal}");
         }
     }
 

@@ -39,21 +39,21 @@ impl ForwardedRequests {
                             Ok(pending) => pending.committed().await,
                             Err(error) => Err(error),
                         };
-                        request.answer(message::encode_outcome(&outcome)).await;
+                        request.respond(message::encode_outcome(&outcome)).await;
                     });
                 }
                 Ok(ForwardedMessage::Command(command)) => {
                     let commands = self.commands.clone();
                     self.tasks.spawn(async move {
                         let outcome = carry_out(&commands, &command).await;
-                        request.answer(message::encode_command_outcome(&outcome)).await;
+                        request.respond(message::encode_command_outcome(&outcome)).await;
                     });
                 }
                 Ok(ForwardedMessage::OfferLeadership { to }) => {
                     let group = self.commands.group.clone();
                     self.tasks.spawn(async move {
                         let outcome = group.offer_leadership(to).await;
-                        request.answer(message::encode_offer_outcome(outcome)).await;
+                        request.respond(message::encode_offer_outcome(outcome)).await;
                     });
                 }
                 Ok(ForwardedMessage::Lease { method, lease }) => {
@@ -63,7 +63,7 @@ impl ForwardedRequests {
                 Err(error) => {
                     let (partition, from) = (self.appends.id, request.from());
                     tracing::error!(%partition, %from, %error, "refused a forwarded request that cannot be read");
-                    request.refuse("it cannot be read").await;
+                    request.reject("it cannot be read").await;
                 }
             }
         }
@@ -71,8 +71,8 @@ impl ForwardedRequests {
 }
 
 async fn carry_out(commands: &CommandProposer, command: &Command) -> Result<(), CommandError> {
-    let refusal = commands.propose(None, command).await?.refusal();
-    refusal.map_or(Ok(()), |refusal| Err(CommandError::Refused(refusal)))
+    let refusal = commands.propose(None, command).await?.rejection();
+    refusal.map_or(Ok(()), |refusal| Err(CommandError::Rejected(refusal)))
 }
 
 /// The orders of producers at other nodes.
@@ -108,7 +108,7 @@ impl ReceivedOrders {
         };
         let queued = appends.push_to_writer(batch, Some(order.token()));
         if queued.as_ref().is_err_and(AppendError::is_retryable) {
-            order.refuse();
+            order.reject();
         }
         queued
     }
@@ -125,7 +125,7 @@ impl ReceivedOrders {
         let known = self.orders.get_mut(&key)?;
         if known.next != number {
             // An append was refused on the way, or comes twice: nothing may follow it.
-            known.order.refuse();
+            known.order.reject();
             return None;
         }
         known.next += 1;

@@ -121,7 +121,7 @@ impl Replica {
     async fn leads(&self) {
         let mut role = self.group.role();
         let led = role.wait_for(|role| matches!(role, Role::Leader { .. }));
-        timeout(DEADLINE, led).await.expect("it leads in time").unwrap();
+        timeout(DEADLINE, led).await.expect("timed out waiting for leadership").unwrap();
     }
 
     fn request(&self, order: Option<&AppendOrder>, events: &[&str]) -> (Request, PendingAppend) {
@@ -134,7 +134,7 @@ impl Replica {
     /// Submits one batch as its own entry.
     async fn hand_over(&mut self, order: Option<&AppendOrder>, events: &[&str]) -> PendingAppend {
         let (request, pending) = self.request(order, events);
-        timeout(DEADLINE, self.writer.hand_over(request)).await.expect("it is handed over in time");
+        timeout(DEADLINE, self.writer.hand_over(request)).await.expect("leadership transfer timed out");
         pending
     }
 
@@ -221,8 +221,8 @@ async fn full_disk_fails_the_sequence_until_it_is_reopened() {
     node.recheck_disk();
     // Queued before the producer receives the rejection.
     let (late, late_append) = node.request(Some(&order), &["c"]);
-    let refused = node.commit(Some(&order), &["b"]).await;
-    assert!(matches!(refused, Err(AppendError::DiskFull { partition: ID })), "{refused:?}");
+    let rejected = node.commit(Some(&order), &["b"]).await;
+    assert!(matches!(rejected, Err(AppendError::DiskFull { partition: ID })), "{rejected:?}");
     assert!(!order.is_open());
 
     node.fs.leave_free(RESERVE_BYTES * 16);
@@ -303,8 +303,8 @@ async fn lost_leadership_makes_inflight_appends_unknown_and_forgets_their_ids() 
         assert!(matches!(outcome, Err(AppendError::Unknown { partition: ID })), "{outcome:?}");
     }
     assert!(!order.is_open());
-    let refused = first.commit(None, &["d"]).await;
-    assert!(matches!(refused, Err(AppendError::NotLeader { .. })), "{refused:?}");
+    let rejected = first.commit(None, &["d"]).await;
+    assert!(matches!(rejected, Err(AppendError::NotLeader { .. })), "{rejected:?}");
 
     // The replica regains leadership before the producer's next batch. The lost batches must still come first.
     let leader = if new == 2 { &second } else { &third };
@@ -326,15 +326,15 @@ async fn leader_with_full_disk_transfers_leadership() {
     first.commit(None, &["a"]).await.unwrap();
     first.fs.leave_free(RESERVE_BYTES - 1);
     first.recheck_disk();
-    let refused = first.commit(None, &["b"]).await;
-    assert!(matches!(refused, Err(AppendError::DiskFull { partition: ID })), "{refused:?}");
+    let rejected = first.commit(None, &["b"]).await;
+    assert!(matches!(rejected, Err(AppendError::DiskFull { partition: ID })), "{rejected:?}");
     let new = async {
         tokio::select! {
             () = second.leads() => second,
             () = third.leads() => third,
         }
     };
-    let mut new = timeout(DEADLINE, new).await.expect("another leads in time");
+    let mut new = timeout(DEADLINE, new).await.expect("timed out waiting for a new leader");
     assert_eq!(new.commit(None, &["b"]).await.unwrap(), committed_at(1));
 }
 
@@ -394,7 +394,7 @@ async fn new_term_predicts_offsets_from_the_watermark_it_begins_at() {
     // The repeats refer to an event in flight, so their offsets are the predicted ones.
     let own = first.hand_over(None, &["e"]).await;
     let repeats = [first.hand_over(None, &["e"]).await, first.hand_over(None, &["f", "e"]).await];
-    assert!(first.writer.inflight.len() > 1, "the repeats wait for the entry");
+    assert!(first.writer.inflight.len() > 1, "duplicates wait for the entry");
     first.settle().await;
     assert_eq!(own.outcome().unwrap(), committed_at(4));
     let [repeat, mixed] = repeats.map(|repeat| repeat.outcome().unwrap());
@@ -420,7 +420,7 @@ async fn quota_counts_committed_and_inflight_bytes_and_repeats_once() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(DEADLINE, applied).await.expect("applied in time");
+    timeout(DEADLINE, applied).await.expect("timed out waiting for the entry to be applied");
     let fitting = node.hand_over(None, &["a", "b", "c"]).await;
     node.settle().await;
     assert_eq!(inflight.outcome().unwrap(), committed_at(1));
@@ -448,11 +448,11 @@ async fn quota_of_the_stream_holds_across_accounts_and_restarts() {
     let (mut request, pending) = node.request(None, &["c"]);
     request.batch.account = AccountId::from_bytes([2; 16]);
     node.writer.hand_over(request).await;
-    let refused = pending.outcome();
+    let rejected = pending.outcome();
     let expected = AccountId::from_bytes([2; 16]);
     assert!(
-        matches!(refused, Err(AppendError::OverQuota { account, .. }) if account == expected),
-        "{refused:?}"
+        matches!(rejected, Err(AppendError::OverQuota { account, .. }) if account == expected),
+        "{rejected:?}"
     );
 }
 
@@ -464,8 +464,8 @@ async fn full_stream_rejects_only_accounts_over_their_share() {
         Replica::alone_with(MemoryFileSystem::default(), (PartitionId::events(0), Some(quota))).await;
     node.commit(None, &["a", "b", "c", "d"]).await.expect("no other account needs the space");
     node.writer.parts.quotas.as_mut().unwrap().credit.grant(u64::MAX, true);
-    let refused = node.commit(None, &["e"]).await;
-    assert!(matches!(refused, Err(AppendError::OverQuota { .. })), "{refused:?}");
+    let rejected = node.commit(None, &["e"]).await;
+    assert!(matches!(rejected, Err(AppendError::OverQuota { .. })), "{rejected:?}");
     let (mut request, pending) = node.request(None, &["f", "g"]);
     request.batch.account = AccountId::from_bytes([2; 16]);
     node.writer.hand_over(request).await;
@@ -481,8 +481,8 @@ async fn account_limit_applies_even_if_the_stream_has_capacity() {
     let limit = AppendLimit { retained_bytes_max: Some(2 * usage::bytes_of(1, 2)), ..AppendLimit::default() };
     node.writer.parts.quotas.as_mut().unwrap().of_accounts = Some(AppendLimits::new(move |_| limit));
     node.commit(None, &["b"]).await.unwrap();
-    let refused = node.commit(None, &["c"]).await;
-    assert!(matches!(refused, Err(AppendError::OverQuota { .. })), "{refused:?}");
+    let rejected = node.commit(None, &["c"]).await;
+    assert!(matches!(rejected, Err(AppendError::OverQuota { .. })), "{rejected:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

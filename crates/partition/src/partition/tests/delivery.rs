@@ -25,9 +25,9 @@ fn cursor(number: u8, matched: u64, delivered: u64, record: Option<RecordChange>
     }
 }
 
-fn refusal(result: Result<impl std::fmt::Debug, CommandError>) -> Rejection {
+fn rejection(result: Result<impl std::fmt::Debug, CommandError>) -> Rejection {
     match result {
-        Err(CommandError::Refused(refusal)) => refusal,
+        Err(CommandError::Rejected(rejection)) => rejection,
         other => panic!("expected a rejection, got {other:?}"),
     }
 }
@@ -82,9 +82,9 @@ async fn advance_of_another_term_or_with_wrong_numbers_changes_nothing() {
     assert!(node.term() > old, "a restart begins a term");
     let stale = node.partition.advance(old, Advance { frontier: Offset(2), cursors: vec![] }).await;
     assert!(matches!(stale, Err(CommandError::NotLeader { .. })), "{stale:?}");
-    assert_eq!(refusal(node.advance(3, vec![]).await), Rejection::Position);
-    assert_eq!(refusal(node.advance(2, vec![cursor(1, 2, 1, None)]).await), Rejection::Accounting);
-    assert_eq!(refusal(node.advance(2, vec![cursor(2, 0, 0, None)]).await), Rejection::Epoch);
+    assert_eq!(rejection(node.advance(3, vec![]).await), Rejection::Position);
+    assert_eq!(rejection(node.advance(2, vec![cursor(1, 2, 1, None)]).await), Rejection::Accounting);
+    assert_eq!(rejection(node.advance(2, vec![cursor(2, 0, 0, None)]).await), Rejection::Epoch);
     assert_eq!(node.partition.delivery_state().frontier, Offset(0));
     node.advance(2, vec![cursor(1, 2, 2, None)]).await.unwrap();
 }
@@ -154,8 +154,8 @@ async fn attach_at_unreadable_time_fails_with_data_loss() {
         node.fs.flip(&segment, at, 1);
     }
     let time = StartAt::Time(Timestamp(1_000_100));
-    let refused = node.partition.attach(attach(1, 1, time)).await.unwrap_err();
-    assert!(matches!(refused, CommandError::Unreadable(ReadError::DataLoss { .. })), "{refused}");
+    let rejected = node.partition.attach(attach(1, 1, time)).await.unwrap_err();
+    assert!(matches!(rejected, CommandError::Unreadable(ReadError::DataLoss { .. })), "{rejected}");
     assert_eq!(node.partition.attachment(subscription(1)), None);
     assert_eq!(node.partition.attach(attach(1, 1, StartAt::Next)).await.unwrap().from, Offset(500));
 }
@@ -189,9 +189,9 @@ async fn trim_waits_for_unsettled_events_and_survives_a_crash() {
     node.pass(60_001);
     let target = node.partition.decide_trim(None).expect("whole segments are old");
     assert!(target > Offset(20) && target < Offset(40), "{target}");
-    assert_eq!(refusal(node.partition.trim(node.term(), target).await), Rejection::Unsettled);
+    assert_eq!(rejection(node.partition.trim(node.term(), target).await), Rejection::Unsettled);
     node.advance(40, vec![cursor(1, 40, 40, None)]).await.unwrap();
-    assert_eq!(refusal(node.partition.trim(node.term(), Offset(41)).await), Rejection::Position);
+    assert_eq!(rejection(node.partition.trim(node.term(), Offset(41)).await), Rejection::Position);
     assert_eq!(node.partition.trim(node.term(), target).await.unwrap(), target);
     assert_eq!(node.partition.decide_trim(None), None);
     for _ in 0..2 {

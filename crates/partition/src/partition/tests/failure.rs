@@ -21,7 +21,7 @@ async fn open_other(node: &Node) -> Partition {
 
 async fn commit(node: &Node, kind: u8, count: u32, payload: &[u8]) {
     let open = node.open_backing();
-    let Role::Leader { term } = *open.group.role().borrow() else { panic!("it leads") };
+    let Role::Leader { term } = *open.group.role().borrow() else { panic!("the replica is the leader") };
     let payload = Payload::new(vec![payload.to_vec().into()]);
     let proposal = Proposal { kind, count, time_ms: 1_000_000, payload };
     let pending = open.group.propose(term, proposal).await.unwrap();
@@ -32,7 +32,7 @@ async fn commit(node: &Node, kind: u8, count: u32, payload: &[u8]) {
 async fn is_failed(node: &Node) -> ReadError {
     let mut role = node.partition.role();
     let failed = role.wait_for(|role| *role == Role::Failed);
-    timeout(DEADLINE, failed).await.expect("fails in time").expect("the group runs");
+    timeout(DEADLINE, failed).await.expect("timed out waiting for the failure").expect("the group runs");
     let appended = node.partition.append(batch(1, &["late"]));
     assert!(matches!(appended, Err(AppendError::Damaged { .. })), "appends are rejected");
     let advanced = node.partition.advance(1, Advance::default()).await;

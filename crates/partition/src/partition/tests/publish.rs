@@ -163,20 +163,20 @@ async fn full_queue_rejects_with_retry_delay() {
     node.leads().await;
     let large = "x".repeat(4_000);
     let mut appends = Vec::new();
-    let refused = loop {
+    let rejected = loop {
         match node.partition.append(batch(1, &[&format!("{large}{}", appends.len())])) {
             Ok(pending) => appends.push(pending),
             Err(error) => break error,
         }
     };
-    let AppendError::Overloaded { retry_after_ms, .. } = refused else { panic!("{refused}") };
+    let AppendError::Overloaded { retry_after_ms, .. } = rejected else { panic!("{rejected}") };
     assert!((5..=1_000).contains(&retry_after_ms));
     let taken = appends.len() as u64;
     for pending in appends {
         pending.committed().await.unwrap();
     }
     assert_eq!(node.positions().high_watermark, Offset(taken));
-    node.append(batch(1, &["room again"])).await;
+    node.append(batch(1, &["space available"])).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -185,18 +185,18 @@ async fn full_disk_rejects_events_and_keeps_acknowledged_ones() {
     let mut taken = Vec::new();
     // Leave half of the disk reserve free.
     node.fs.leave_free(options().segment_bytes);
-    for room in [false, true] {
+    for has_space in [false, true] {
         let until = async {
             loop {
                 let name = taken.len().to_string();
-                let pending = node.partition.append(batch(1, &[&name])).expect("it is queued");
+                let pending = node.partition.append(batch(1, &[&name])).expect("the append is queued");
                 let outcome = pending.committed().await;
                 match &outcome {
                     Ok(_) => taken.push(name),
                     Err(error) => assert!(matches!(error, AppendError::DiskFull { .. }), "{error}"),
                 }
                 assert_eq!(node.positions().high_watermark, Offset(taken.len() as u64));
-                if outcome.is_ok() == room {
+                if outcome.is_ok() == has_space {
                     return;
                 }
             }
@@ -250,8 +250,8 @@ async fn shutdown_completes_queued_appends_and_rejects_new_ones() {
     for (pending, event) in appends.into_iter().zip(0..) {
         assert_eq!(pending.committed().await.unwrap().base, Offset(event));
     }
-    let refused = node.partition.append(batch(1, &["late"])).map(|_| ()).unwrap_err();
-    assert!(matches!(refused, AppendError::Stopped { .. } | AppendError::NotLeader { .. }), "{refused}");
+    let rejected = node.partition.append(batch(1, &["late"])).map(|_| ()).unwrap_err();
+    assert!(matches!(rejected, AppendError::Stopped { .. } | AppendError::NotLeader { .. }), "{rejected}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -331,7 +331,7 @@ async fn corrupt_payload_in_sealed_segment_loses_only_that_entry() {
     let other = Partition::open(other, &node.host, small(), &Budgets::new(MEMORY, 1), tasks).await.unwrap();
     let mut role = other.role();
     let leads = role.wait_for(|role| matches!(role, Role::Leader { .. }));
-    timeout(DEADLINE, leads).await.expect("it leads in time").expect("the group runs");
+    timeout(DEADLINE, leads).await.expect("timed out waiting for leadership").expect("the group runs");
     let appended = other.append(batch(1, &["a"])).unwrap().committed().await.unwrap();
     assert_eq!(appended.base, Offset(0));
     assert_eq!(other.read(Offset(0), AccountFilter::All, 1).await.unwrap().next, Offset(1));
@@ -381,10 +381,10 @@ async fn abandoned_search_holds_its_permit_until_it_ends() {
         (oneshot::channel(), oneshot::channel::<()>(), oneshot::channel());
     let abandoned = reader.run_search(reader.search_permit().await, move |stop| {
         begin.send(()).unwrap();
-        let told = tokio::runtime::Handle::current().block_on(timeout(DEADLINE, stop.cancelled()));
+        let cancelled = tokio::runtime::Handle::current().block_on(timeout(DEADLINE, stop.cancelled()));
         gone_on.blocking_recv().unwrap();
         let found = search.run(stop);
-        end.send((told.is_ok(), matches!(found, Ok(Some(_))))).unwrap();
+        end.send((cancelled.is_ok(), matches!(found, Ok(Some(_))))).unwrap();
         found
     });
     tokio::select! {

@@ -54,8 +54,8 @@ async fn read_of_a_set_of_accounts_returns_their_events_alone() {
     }
     let expected: Vec<_> = (0..1_000).filter(|event| event % 12 == 2 || event % 12 == 6).collect();
     assert_eq!(found, expected);
-    let nobody = node.partition.read(Offset(5), AccountFilter::Set(Arc::default()), 1).await.unwrap();
-    assert_eq!((nobody.batches.len(), nobody.next), (0, Offset(1_000)));
+    let no_accounts = node.partition.read(Offset(5), AccountFilter::Set(Arc::default()), 1).await.unwrap();
+    assert_eq!((no_accounts.batches.len(), no_accounts.next), (0, Offset(1_000)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -69,7 +69,7 @@ async fn reader_uses_cached_frames_committed_after_its_view() {
         std::pin::pin!(node.partition.read(Offset::ZERO, AccountFilter::One(account_id(1)), 256 << 10));
     tokio::select! {
         biased;
-        early = &mut read => panic!("it does not wait for its turn: {early:?}"),
+        early = &mut read => panic!("the read did not wait for a permit: {early:?}"),
         () = std::future::ready(()) => (),
     }
     node.append(batch(1, &["after"])).await;
@@ -77,7 +77,7 @@ async fn reader_uses_cached_frames_committed_after_its_view() {
     let last = log.bounds().last.unwrap();
     open.reader.read_cache.insert_frames(log.read(0, last.index + 1, 1 << 20).unwrap());
     drop(turn);
-    let chunk = timeout(DEADLINE, read).await.expect("it reads in time").unwrap();
+    let chunk = timeout(DEADLINE, read).await.expect("the read timed out").unwrap();
     let events =
         chunk.batches.iter().flat_map(|batch| batch.events().map(|event| text(&event)).collect::<Vec<_>>());
     assert_eq!(events.collect::<Vec<_>>(), numbered(0, &["before", "after"]));

@@ -10,7 +10,7 @@ use super::*;
 const BROKERS: RangeInclusive<u64> = 1..=3;
 const TIMING: Timing = Timing { heartbeat_ms: 50, election_min_ms: 150, election_max_ms: 300 };
 
-fn founders() -> Vec<Member> {
+fn initial_members() -> Vec<Member> {
     BROKERS.map(|node| Member { replica: ReplicaId(node), node, address: String::new() }).collect()
 }
 
@@ -26,7 +26,8 @@ async fn open(network: &MemoryNetwork, number: u64, fs: MemoryFileSystem) -> Nod
         environment,
     );
     network.join(number, host.inbox().clone());
-    let replica = PartitionReplica { partition: ID, replica: ReplicaId(number), founders: founders() };
+    let replica =
+        PartitionReplica { partition: ID, replica: ReplicaId(number), initial_members: initial_members() };
     let budgets = Budgets::new(MEMORY, 1);
     let partition = Partition::open(replica, &host, options(), &budgets, TaskTracker::new()).await.unwrap();
     Node { fs, store, host, partition, clock }
@@ -61,7 +62,7 @@ async fn publish(nodes: &[Option<Node>], texts: &[&str]) -> Appended {
             }
         }
     };
-    timeout(DEADLINE, committed).await.expect("committed in time")
+    timeout(DEADLINE, committed).await.expect("commit timed out")
 }
 
 async fn assert_contents(nodes: &[Option<Node>], expected: &[&str]) {
@@ -70,7 +71,7 @@ async fn assert_contents(nodes: &[Option<Node>], expected: &[&str]) {
         let mut positions = node.partition.positions();
         let end = Offset(expected.len() as u64);
         let caught_up = positions.wait_for(|positions| positions.high_watermark == end);
-        timeout(DEADLINE, caught_up).await.expect("caught up in time").expect("the group runs");
+        timeout(DEADLINE, caught_up).await.expect("catch-up timed out").expect("the group runs");
         assert_eq!(node.events(0, None, u64::MAX).await, expected);
     }
     let mut checkpoints =
@@ -125,13 +126,13 @@ async fn append_to_hung_leader_is_retried_on_the_next_leader() {
 
     // Send one append from each follower, with no further traffic.
     let pending = others.map(|other| {
-        let node = nodes[other].as_ref().expect("it is open");
-        node.partition.append(batch(1, &[&format!("through {other}")])).expect("it is queued")
+        let node = nodes[other].as_ref().expect("the replica is open");
+        node.partition.append(batch(1, &[&format!("through {other}")])).expect("the append is queued")
     });
     for pending in pending {
         // This is half of the forwarding timeout, so only the leader change can trigger the retry.
         let outcome = timeout(Duration::from_secs(5), pending.committed()).await;
-        outcome.expect("the append is sent to the next leader").expect("it takes the append");
+        outcome.expect("the append is sent to the next leader").expect("the replica accepts the append");
     }
 }
 
@@ -146,7 +147,7 @@ async fn abandoned_append_is_not_sent_to_the_next_leader() {
     let lost = leader(&nodes).await;
     let gone = nodes[lost].take().expect("the leader is open");
     network.leave(lost as u64 + 1);
-    let follower = nodes.iter().flatten().next().expect("two are open");
+    let follower = nodes.iter().flatten().next().expect("two replicas are open");
     drop(follower.partition.append(batch(1, &["given up"])).unwrap());
     publish(&nodes, &["b"]).await;
     assert_contents(&nodes, &["a", "b"]).await;

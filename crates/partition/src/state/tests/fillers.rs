@@ -19,7 +19,7 @@ fn fillers_take_their_offsets_and_nothing_else() {
     bench.append(1);
     let positions = bench.state.positions();
     assert_eq!((positions.log_start, positions.high_watermark), (Offset(0), Offset(6)));
-    assert_eq!(before.len(), bench.state.checkpoint().len(), "a loss is no part of the accumulated state");
+    assert_eq!(before.len(), bench.state.checkpoint().len(), "a loss is not part of the accumulated state");
     let lost = bench.state.recent_index(Offset(3));
     assert!(lost < bench.state.recent_index(Offset(5)) && lost > bench.state.recent_index(Offset(1)));
 }

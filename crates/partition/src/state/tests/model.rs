@@ -62,8 +62,12 @@ struct Model {
 impl Account {
     /// Returns the filter in effect at `offset`. A filter is a number that matches the offsets divisible by it.
     fn filter_at(&self, offset: u64) -> u8 {
-        let (_, filter) =
-            self.filters.iter().rev().find(|(from, _)| *from <= offset).expect("it is attached");
+        let (_, filter) = self
+            .filters
+            .iter()
+            .rev()
+            .find(|(from, _)| *from <= offset)
+            .expect("the subscription is attached");
         *filter
     }
 
@@ -93,7 +97,7 @@ impl Account {
         [self.matched_to.unwrap_or(frontier), frontier, held, unread]
             .into_iter()
             .min()
-            .expect("it has elements")
+            .expect("the collection is not empty")
     }
 }
 
@@ -183,8 +187,8 @@ impl Model {
                 continue;
             }
             let cursor = self.step(number, &mut account, frontier);
-            let has_news = cursor.matched > 0 || account.matched_to.is_some() || self.choices.chance(60);
-            if has_news {
+            let has_changes = cursor.matched > 0 || account.matched_to.is_some() || self.choices.chance(60);
+            if has_changes {
                 cursors.push(cursor);
                 self.accounts[usize::from(number)] = account;
             }
@@ -274,7 +278,7 @@ fn park(choices: &mut Choices, account: &mut Account, read_to: u64) -> Option<Re
     releasing(&released, record(read_to, &window, &changed))
 }
 
-fn refusal(reply: Reply) -> Result<(), Rejection> {
+fn rejection(reply: Reply) -> Result<(), Rejection> {
     match reply {
         Reply::Attached(result) => result.map(|_| ()),
         Reply::Detached(result) | Reply::Advanced(result) => result,
@@ -374,7 +378,7 @@ fn run(seed: u64, steps: &[u8]) -> Trace {
     for &step in steps {
         let (frame, expected) = next_frame(&mut model, &mut script, step);
         let before = run.state.checkpoint();
-        let result = refusal(run.state.apply(&frame, ApplyMode::Live).unwrap());
+        let result = rejection(run.state.apply(&frame, ApplyMode::Live).unwrap());
         assert_adds_up(&run.state);
         if let Some(expected) = expected {
             assert_eq!(result, expected, "{frame:?}");

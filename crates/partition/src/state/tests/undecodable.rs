@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn refused(bench: &mut Bench, frame: &Frame) -> ApplyError {
+fn apply_error(bench: &mut Bench, frame: &Frame) -> ApplyError {
     bench.state.apply(frame, ApplyMode::Live).expect_err("the entry cannot be applied")
 }
 
@@ -42,7 +42,7 @@ fn entries_that_do_not_follow_the_newest_are_errors() {
         with(|header| header.base_offset -= 1),
         with(|header| header.position.index -= 1),
     ] {
-        let error = refused(&mut bench, &wrong);
+        let error = apply_error(&mut bench, &wrong);
         assert!(matches!(error, ApplyError::Invariant { .. }), "{error}");
     }
     assert_eq!(bench.state.apply(&frame, ApplyMode::Live), Ok(Reply::Appended));
@@ -62,7 +62,7 @@ fn entries_with_overflowing_offsets_are_errors() {
         let before = bench.state.positions();
         let mut too_many = fits.clone();
         (too_many.header.base_offset, too_many.header.position.index) = (u64::MAX, 3);
-        let error = refused(&mut bench, &too_many);
+        let error = apply_error(&mut bench, &too_many);
         assert!(matches!(error, ApplyError::Invariant { index: 3, .. }), "{error}");
         assert_eq!(bench.state.positions(), before);
     }

@@ -43,13 +43,13 @@ struct ReceivedStream {
     next_number: u64,
     /// `None` after a gap or after openraft rejects an append. The rest of the stream is then rejected.
     requests: Option<mpsc::Sender<AppendEntriesRequest<Types>>>,
-    answers: BoxStream<'static, EngineResponse>,
+    responses: BoxStream<'static, EngineResponse>,
     /// Requests awaiting a response from openraft, oldest first.
-    unanswered: VecDeque<IncomingRequest>,
+    pending_requests: VecDeque<IncomingRequest>,
 }
 
 enum ReceiverStep {
-    Answer(Option<EngineResponse>),
+    Response(Option<EngineResponse>),
     Request(IncomingRequest),
 }
 
@@ -62,9 +62,9 @@ impl AppendReceiver {
         while let Some(step) = self.step().await {
             match step {
                 ReceiverStep::Request(request) => self.take(request).await,
-                ReceiverStep::Answer(answer) => {
-                    let stream = self.current.as_mut().expect("a stream was waited for");
-                    stream.answer(answer).await;
+                ReceiverStep::Response(response) => {
+                    let stream = self.current.as_mut().expect("a response implies an active stream");
+                    stream.respond(response).await;
                 }
             }
         }
@@ -73,17 +73,17 @@ impl AppendReceiver {
     /// Waits for the next event. Returns `None` if the sender is idle or the replica has closed.
     async fn step(&mut self) -> Option<ReceiverStep> {
         let Self { queue, current, .. } = self;
-        let waiting = current.as_mut().filter(|stream| !stream.unanswered.is_empty());
-        let answer = async {
+        let waiting = current.as_mut().filter(|stream| !stream.pending_requests.is_empty());
+        let response = async {
             match waiting {
-                Some(stream) => stream.answers.next().await,
+                Some(stream) => stream.responses.next().await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
             // Prefer responses, because a sender with a full window is blocked on them.
             biased;
-            answer = answer => Some(ReceiverStep::Answer(answer)),
+            response = response => Some(ReceiverStep::Response(response)),
             request = time::timeout(IDLE, queue.recv()) => request.ok().flatten().map(ReceiverStep::Request),
         }
     }
@@ -91,11 +91,11 @@ impl AppendReceiver {
     async fn take(&mut self, request: IncomingRequest) {
         let append = match Request::decode(rpc::joined(&request.message.body)) {
             Ok(Request::Append(append)) => append,
-            Ok(_) => return request.refuse("wrong traffic class for this request").await,
+            Ok(_) => return request.reject("wrong traffic class for this request").await,
             Err(malformed) => {
                 let from = request.message.from;
                 tracing::error!(%from, reason = malformed.0, "rejected a corrupt append request");
-                return request.refuse(malformed.0).await;
+                return request.reject(malformed.0).await;
             }
         };
         let is_known = |stream: &ReceivedStream| !append.stream.replaces(stream.id);
@@ -115,8 +115,8 @@ impl ReceivedStream {
             let request = queue.recv().await?;
             Some((request, queue))
         });
-        let answers = Box::pin(raft.stream_append(Box::pin(queue)));
-        Self { id, next_number: 0, requests: Some(requests), answers, unanswered: VecDeque::new() }
+        let responses = Box::pin(raft.stream_append(Box::pin(queue)));
+        Self { id, next_number: 0, requests: Some(requests), responses, pending_requests: VecDeque::new() }
     }
 
     async fn take(&mut self, request: IncomingRequest, append: StreamedAppend) {
@@ -126,44 +126,45 @@ impl ReceivedStream {
             return;
         }
         let Some(requests) = &self.requests else {
-            return request.refuse("the append stream has ended").await;
+            return request.reject("the append stream has ended").await;
         };
         if number > self.next_number {
             // An append was lost. openraft would report the later ones as conflicts and make the leader probe for the
             // match index. Rejecting the stream recovers faster.
             self.requests = None;
-            return request.refuse("an earlier append is missing").await;
+            return request.reject("an earlier append is missing").await;
         }
-        if self.unanswered.len() == WINDOW_APPENDS_MAX {
+        if self.pending_requests.len() == WINDOW_APPENDS_MAX {
             self.requests = None;
-            return request.refuse("the sender exceeded the append window").await;
+            return request.reject("the sender exceeded the append window").await;
         }
         ack_if_planted(&request, &entries).await;
         // The queue holds a full window, so this fails only if it is closed.
         if requests.try_send(entries).is_err() {
             self.requests = None;
-            return request.refuse("the group has stopped").await;
+            return request.reject("the group has stopped").await;
         }
         self.next_number += 1;
-        self.unanswered.push_back(request);
+        self.pending_requests.push_back(request);
     }
 
-    async fn answer(&mut self, answer: Option<EngineResponse>) {
-        let request = self.unanswered.pop_front().expect("every openraft response has a pending request");
-        let Some(Ok(result)) = answer else {
+    async fn respond(&mut self, response: Option<EngineResponse>) {
+        let request =
+            self.pending_requests.pop_front().expect("every openraft response has a pending request");
+        let Some(Ok(result)) = response else {
             // openraft's stream has ended and must not be polled again.
             self.requests = None;
-            for request in std::iter::once(request).chain(self.unanswered.drain(..)) {
-                request.refuse("the group has stopped").await;
+            for request in std::iter::once(request).chain(self.pending_requests.drain(..)) {
+                request.reject("the group has stopped").await;
             }
             return;
         };
         if result.is_err() {
             // openraft sends no responses after a conflict, and the sender does not expect any.
             self.requests = None;
-            self.unanswered.clear();
+            self.pending_requests.clear();
         }
-        request.answer(rpc::encode_stream_appended(&result)).await;
+        request.respond(rpc::encode_stream_appended(&result)).await;
     }
 }
 
@@ -173,7 +174,7 @@ async fn ack_if_planted(request: &IncomingRequest, append: &AppendEntriesRequest
         && let Some(last) = append.entries.last()
     {
         let body = rpc::encode_stream_appended(&Ok(Some(last.log_id())));
-        drop(request.connection.send(request.class, request.reply(MessageKind::Answer, body)).await);
+        drop(request.connection.send(request.class, request.reply(MessageKind::Response, body)).await);
     }
 }
 
@@ -225,17 +226,17 @@ mod tests {
             admitted: None,
         };
         // Like openraft's stream, this one must not be polled after it ends.
-        let answers = stream::unfold((), |()| async { None::<(EngineResponse, ())> });
+        let responses = stream::unfold((), |()| async { None::<(EngineResponse, ())> });
         let mut stream = ReceivedStream {
             id: SequenceId { session: 1, number: 1 },
             next_number: 3,
             requests: None,
-            answers: Box::pin(answers),
-            unanswered: (1..=3).map(request).collect(),
+            responses: Box::pin(responses),
+            pending_requests: (1..=3).map(request).collect(),
         };
-        let answer = stream.answers.next().await;
-        stream.answer(answer).await;
-        assert!(stream.unanswered.is_empty(), "nothing more is waited for");
+        let response = stream.responses.next().await;
+        stream.respond(response).await;
+        assert!(stream.pending_requests.is_empty(), "no requests are pending");
         assert_eq!(*sent.0.lock(), [MessageKind::Rejection; 3]);
     }
 }

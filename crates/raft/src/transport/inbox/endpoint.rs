@@ -16,7 +16,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    ForwardedRequest, IncomingRequest, Refused, RejectionReason, append_receiver::AppendReceiver,
+    ForwardedRequest, IncomingRequest, RejectedRequest, RejectionReason, append_receiver::AppendReceiver,
     snapshot_receiver::SnapshotReceiver,
 };
 use crate::{
@@ -77,7 +77,7 @@ impl Endpoint {
     }
 
     /// Dispatches a request to the appropriate task. Never waits.
-    pub(super) fn accept(&self, request: IncomingRequest) -> Result<(), Refused> {
+    pub(super) fn accept(&self, request: IncomingRequest) -> Result<(), RejectedRequest> {
         match request.class {
             TrafficClass::Control => self.accept_control(request),
             TrafficClass::Append | TrafficClass::Snapshot => self.accept_in_order(request),
@@ -85,31 +85,31 @@ impl Endpoint {
         }
     }
 
-    fn accept_forwarded(&self, request: IncomingRequest) -> Result<(), Refused> {
+    fn accept_forwarded(&self, request: IncomingRequest) -> Result<(), RejectedRequest> {
         let Some(queue) = self.parts.forwarded.get() else {
-            return Err(request.refused("the replica is starting"));
+            return Err(request.into_rejected("the replica is starting"));
         };
-        queue.try_send(ForwardedRequest { request }).map_err(|refused| match refused {
+        queue.try_send(ForwardedRequest { request }).map_err(|rejected| match rejected {
             mpsc::error::TrySendError::Full(forwarded) => {
-                forwarded.request.refused("too many forwarded requests are waiting")
+                forwarded.request.into_rejected("too many forwarded requests are waiting")
             }
             mpsc::error::TrySendError::Closed(forwarded) => {
-                forwarded.request.refused("the replica is stopping")
+                forwarded.request.into_rejected("the replica is stopping")
             }
         })
     }
 
     /// Spawns a task per request, because a vote has to wait for the disk.
-    fn accept_control(&self, request: IncomingRequest) -> Result<(), Refused> {
+    fn accept_control(&self, request: IncomingRequest) -> Result<(), RejectedRequest> {
         let Ok(permit) = self.control.clone().try_acquire_owned() else {
-            return Err(request.refused("too many votes and heartbeats are in progress"));
+            return Err(request.into_rejected("too many votes and heartbeats are in progress"));
         };
         let (endpoint, stop) = (self.clone(), self.parts.stop.clone());
         self.parts.tasks.spawn(async move {
             let handled = async {
                 match endpoint.handle_control(rpc::joined(&request.message.body)).await {
-                    Ok(answer) => request.answer(answer).await,
-                    Err(reason) => request.refuse(reason.0).await,
+                    Ok(response) => request.respond(response).await,
+                    Err(reason) => request.reject(reason.0).await,
                 }
             };
             stop.run_until_cancelled(handled).await;
@@ -121,15 +121,15 @@ impl Endpoint {
     async fn handle_control(&self, body: Bytes) -> Result<Bytes, RejectionReason> {
         let request = Request::decode(body).map_err(|malformed| RejectionReason(malformed.0))?;
         let raft = &self.parts.raft;
-        let answer = match request {
+        let response = match request {
             Request::Heartbeat(heartbeat) => {
                 // Take the time before the engine grants the lease, so that the tick resumes before the lease expires.
                 let arrived = Instant::now();
-                let answer = raft.append_entries(heartbeat).await;
-                if matches!(answer, Ok(AppendEntriesResponse::Success)) {
+                let response = raft.append_entries(heartbeat).await;
+                if matches!(response, Ok(AppendEntriesResponse::Success)) {
                     self.parts.last_heartbeat.send_replace(Some(arrived));
                 }
-                answer.map(|r| rpc::encode_appended(&r))
+                response.map(|r| rpc::encode_appended(&r))
             }
             Request::Vote(_) | Request::PreVote(_) if self.must_withhold_vote().await => {
                 return Err(RejectionReason("the replica restarted less than one leader lease ago"));
@@ -148,24 +148,26 @@ impl Endpoint {
                 return Err(RejectionReason("wrong traffic class for this request"));
             }
         };
-        answer.map_err(|_| STOPPED)
+        response.map_err(|_| STOPPED)
     }
 
     /// Queues an append or snapshot chunk for its sender's task, which preserves arrival order.
-    fn accept_in_order(&self, request: IncomingRequest) -> Result<(), Refused> {
+    fn accept_in_order(&self, request: IncomingRequest) -> Result<(), RejectedRequest> {
         let sender = (request.message.from, request.class);
         let mut receivers = self.receivers.lock();
         receivers.retain(|_, queue| !queue.is_closed());
         if !receivers.contains_key(&sender) {
             if receivers.len() == SENDERS_MAX {
-                return Err(request.refused("too many concurrent senders"));
+                return Err(request.into_rejected("too many concurrent senders"));
             }
             receivers.insert(sender, self.start_receiver(request.class));
         }
-        receivers[&sender].try_send(request).map_err(|refused| match refused {
-            mpsc::error::TrySendError::Full(request) => request.refused("too many requests are waiting"),
+        receivers[&sender].try_send(request).map_err(|rejected| match rejected {
+            mpsc::error::TrySendError::Full(request) => {
+                request.into_rejected("too many requests are waiting")
+            }
             mpsc::error::TrySendError::Closed(request) => {
-                request.refused("the receiver task has just exited")
+                request.into_rejected("the receiver task has just exited")
             }
         })
     }

@@ -23,11 +23,11 @@ impl ForwardedRequest {
     }
 
     /// Rejects the request, which indicates to the sender that it had no effect.
-    pub async fn refuse(self, reason: &'static str) {
-        self.request.refuse(reason).await;
+    pub async fn reject(self, reason: &'static str) {
+        self.request.reject(reason).await;
     }
 
-    pub async fn answer(self, body: Vec<u8>) {
-        self.request.answer(body.into()).await;
+    pub async fn respond(self, body: Vec<u8>) {
+        self.request.respond(body.into()).await;
     }
 }

@@ -52,17 +52,17 @@ impl SnapshotReceiver {
             let chunk = match Request::decode(rpc::joined(&request.message.body)) {
                 Ok(Request::SnapshotChunk(chunk)) => chunk,
                 Ok(_) => {
-                    request.refuse("wrong traffic class for this request").await;
+                    request.reject("wrong traffic class for this request").await;
                     continue;
                 }
                 Err(malformed) => {
-                    request.refuse(malformed.0).await;
+                    request.reject(malformed.0).await;
                     continue;
                 }
             };
             match self.take(chunk).await {
-                Ok(answer) => request.answer(answer.encode()).await,
-                Err(reason) => request.refuse(reason.0).await,
+                Ok(response) => request.respond(response.encode()).await,
+                Err(reason) => request.reject(reason.0).await,
             }
         }
     }
@@ -105,7 +105,7 @@ impl SnapshotReceiver {
     }
 
     async fn install(&mut self) -> Result<ChunkResponse, RejectionReason> {
-        let received = self.current.take().expect("a complete snapshot is to be installed");
+        let received = self.current.take().expect("a complete snapshot must be installed");
         let ReceivedSnapshot { header, data, _slot } = received;
         assert_eq!(data.len() as u64, header.total_bytes, "a snapshot is installed whole");
         // Verify before installing, because the install discards the current state.

@@ -48,7 +48,7 @@ pub struct LinkReport {
     pub corrupted: u64,
     pub breaks: u64,
     /// The peak number of append requests that were awaiting a response.
-    pub unanswered_appends_max: usize,
+    pub in_flight_appends_max: usize,
 }
 
 #[derive(Default)]
@@ -64,14 +64,14 @@ struct LinkCounts {
     /// By class: messages until the connection breaks.
     break_before: BTreeMap<TrafficClass, u64>,
     /// Correlation ids of append requests that are awaiting a response.
-    unanswered: BTreeSet<u64>,
+    in_flight_appends: BTreeSet<u64>,
     /// Number of messages considered for fault injection.
     passed: u64,
     report: LinkReport,
 }
 
 /// The faults chosen for one message.
-struct MessageFate {
+struct MessageFaults {
     lost: bool,
     repeated: bool,
     swapped: bool,
@@ -81,7 +81,7 @@ struct MessageFate {
 impl LinkState {
     pub(super) fn breaks(&self) {
         let mut counts = self.inner.lock();
-        counts.unanswered.clear();
+        counts.in_flight_appends.clear();
         counts.report.breaks += 1;
         drop(counts);
         self.breaks.send_modify(|breaks| *breaks += 1);
@@ -128,35 +128,35 @@ impl LinkState {
             let mut counts = self.inner.lock();
             *counts.report.arrived.entry(class).or_default() += 1;
             if class == TrafficClass::Append && message.kind == MessageKind::Request {
-                counts.unanswered.insert(message.correlation);
-                let unanswered = counts.unanswered.len();
-                let most = &mut counts.report.unanswered_appends_max;
-                *most = unanswered.max(*most);
+                counts.in_flight_appends.insert(message.correlation);
+                let in_flight_appends = counts.in_flight_appends.len();
+                let most = &mut counts.report.in_flight_appends_max;
+                *most = in_flight_appends.max(*most);
             }
         }
         if message.kind != MessageKind::Request {
-            reverse_link.inner.lock().unanswered.remove(&message.correlation);
+            reverse_link.inner.lock().in_flight_appends.remove(&message.correlation);
         }
     }
 
-    fn fate(&self, class: TrafficClass) -> MessageFate {
+    fn message_faults(&self, class: TrafficClass) -> MessageFaults {
         let mut counts = self.inner.lock();
         counts.passed += 1;
         let passed = counts.passed;
         let falls = |every: u64| every > 0 && passed.is_multiple_of(every);
         let faults = counts.faults;
         let lost = falls(faults.loses_every);
-        let fate = MessageFate {
+        let message_faults = MessageFaults {
             lost,
             repeated: !lost && falls(faults.repeats_every),
             swapped: !lost && falls(faults.swaps_every),
             corrupted: !lost && class == TrafficClass::Snapshot && falls(faults.corrupts_snapshots_every),
         };
-        counts.report.lost += u64::from(fate.lost);
-        counts.report.repeated += u64::from(fate.repeated);
-        counts.report.swapped += u64::from(fate.swapped);
-        counts.report.corrupted += u64::from(fate.corrupted);
-        fate
+        counts.report.lost += u64::from(message_faults.lost);
+        counts.report.repeated += u64::from(message_faults.repeated);
+        counts.report.swapped += u64::from(message_faults.swapped);
+        counts.report.corrupted += u64::from(message_faults.corrupted);
+        message_faults
     }
 }
 
@@ -166,7 +166,7 @@ struct QueuedMessage {
     sent: Instant,
     /// The connection's break count at send time. The message is dropped if the count has changed.
     breaks: u64,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// One independent, bounded queue per traffic class.
@@ -188,8 +188,8 @@ impl Queues {
     ) -> Self {
         let classes = TrafficClass::ALL.map(|class| {
             let (sender, queue) = mpsc::channel(QUEUE_MESSAGES_MAX);
-            let carrier = Carrier { state: state.clone(), class, queue, deliver: deliver.clone() };
-            tasks.spawn(carrier.run());
+            let link_task = LinkTask { state: state.clone(), class, queue, deliver: deliver.clone() };
+            tasks.spawn(link_task.run());
             (class, ClassQueue { sender, bytes: Arc::new(Semaphore::new(QUEUE_BYTES_MAX as usize)) })
         });
         Self { state: state.clone(), classes: classes.into() }
@@ -204,39 +204,39 @@ impl Queues {
         let (sender, bytes, breaks) = (sender.clone(), bytes.clone(), *self.state.breaks.borrow());
         Box::pin(async move {
             let wanted = u32::try_from(message.body.len()).unwrap_or(u32::MAX).min(QUEUE_BYTES_MAX);
-            let room = bytes.acquire_many_owned(wanted).await.expect("never closed");
-            let queued = QueuedMessage { message, sent: Instant::now(), breaks, _room: room };
+            let permit = bytes.acquire_many_owned(wanted).await.expect("never closed");
+            let queued = QueuedMessage { message, sent: Instant::now(), breaks, _permit: permit };
             sender.send(queued).await.map_err(|_| PeerError::Broken)
         })
     }
 }
 
 /// Carries the messages of one class.
-struct Carrier<D> {
+struct LinkTask<D> {
     state: Arc<LinkState>,
     class: TrafficClass,
     queue: mpsc::Receiver<QueuedMessage>,
     deliver: D,
 }
 
-impl<D: Fn(TrafficClass, Message) + Send + 'static> Carrier<D> {
+impl<D: Fn(TrafficClass, Message) + Send + 'static> LinkTask<D> {
     async fn run(mut self) {
         while let Some(queued) = self.queue.recv().await {
-            let fate = self.state.fate(self.class);
-            if fate.swapped
+            let message_faults = self.state.message_faults(self.class);
+            if message_faults.swapped
                 && let Ok(Some(overtaking)) = time::timeout(SWAP_TIMEOUT, self.queue.recv()).await
             {
                 self.arrive(overtaking, false).await;
             }
-            if fate.lost {
+            if message_faults.lost {
                 continue;
             }
-            if fate.repeated {
-                let QueuedMessage { message, sent, breaks, _room } = &queued;
+            if message_faults.repeated {
+                let QueuedMessage { message, sent, breaks, _permit } = &queued;
                 let (message, sent, breaks) = (message.clone(), *sent, *breaks);
-                self.carry(&message, sent, breaks, fate.corrupted).await;
+                self.carry(&message, sent, breaks, message_faults.corrupted).await;
             }
-            self.arrive(queued, fate.corrupted).await;
+            self.arrive(queued, message_faults.corrupted).await;
         }
     }
 

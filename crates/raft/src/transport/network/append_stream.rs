@@ -22,7 +22,7 @@ use super::{AppendThrottle, rpc_error};
 use crate::{
     engine::entry::Types,
     transport::{
-        peer::{Answered, Peer, PeerError, TrafficClass},
+        peer::{Peer, PeerError, PendingResponse, TrafficClass},
         rpc::{self, SequenceId, StreamedAppend},
     },
 };
@@ -41,7 +41,7 @@ const COMMIT_DELAY: Duration = Duration::from_millis(2);
 
 /// An append that is awaiting its response.
 struct InFlightAppend {
-    answered: Answered,
+    pending_response: PendingResponse,
     deadline: Instant,
     bytes: usize,
     _admitted: OwnedSemaphorePermit,
@@ -51,7 +51,7 @@ struct InFlightAppend {
 /// starts a new stream from the follower's match index.
 pub(super) struct AppendStream<S> {
     peer: Peer,
-    pace: AppendThrottle,
+    append_throttle: AppendThrottle,
     id: SequenceId,
     next_number: u64,
     /// None when it is exhausted, or when the stream has failed.
@@ -67,7 +67,7 @@ type AppendResponse = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
 /// The event that a stream waited for.
 enum StreamStep {
-    Answered(Result<Bytes, PeerError>),
+    Response(Result<Bytes, PeerError>),
     Sent(Result<InFlightAppend, PeerError>),
     Input(Option<AppendEntriesRequest<Types>>),
     /// The delayed append has waited long enough.
@@ -78,11 +78,11 @@ impl<S> AppendStream<S>
 where
     S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
 {
-    pub(super) fn new(peer: Peer, pace: AppendThrottle, input: S) -> Self {
+    pub(super) fn new(peer: Peer, append_throttle: AppendThrottle, input: S) -> Self {
         let id = peer.requests.sequence();
         Self {
             peer,
-            pace,
+            append_throttle,
             id,
             next_number: 0,
             input: Some(input),
@@ -93,19 +93,19 @@ where
         }
     }
 
-    pub(super) fn answers<'s>(self) -> BoxStream<'s, AppendResponse> {
-        let answers = stream::unfold(self, |mut stream| async move {
-            let answer = stream.next_response().await?;
-            Some((answer, stream))
+    pub(super) fn responses<'s>(self) -> BoxStream<'s, AppendResponse> {
+        let responses = stream::unfold(self, |mut stream| async move {
+            let response = stream.next_response().await?;
+            Some((response, stream))
         });
-        Box::pin(answers)
+        Box::pin(responses)
     }
 
     async fn next_response(&mut self) -> Option<AppendResponse> {
         loop {
             match self.step().await? {
-                StreamStep::Answered(Ok(body)) => return Some(self.answered(body)),
-                StreamStep::Answered(Err(error)) | StreamStep::Sent(Err(error)) => {
+                StreamStep::Response(Ok(body)) => return Some(self.on_response(body)),
+                StreamStep::Response(Err(error)) | StreamStep::Sent(Err(error)) => {
                     return Some(self.fail(&error));
                 }
                 StreamStep::Sent(Ok(append)) => {
@@ -142,7 +142,7 @@ where
         tokio::select! {
             // Prefer responses. They free up the window, and a ready response takes priority over an expired deadline.
             biased;
-            Some(outcome) = response_of(in_flight.front_mut()) => Some(StreamStep::Answered(outcome)),
+            Some(outcome) = response_of(in_flight.front_mut()) => Some(StreamStep::Response(outcome)),
             Some(sent) = optional(sending.as_mut()) => {
                 *sending = None;
                 Some(StreamStep::Sent(sent))
@@ -158,13 +158,13 @@ where
         self.next_number += 1;
         let body = rpc::encode_append(append);
         let (peer, bytes) = (self.peer.clone(), body.len());
-        let turn = self.pace.turn(peer.to, bytes);
+        let turn = self.append_throttle.turn(peer.to, bytes);
         let deadline = turn.unwrap_or_else(Instant::now) + APPEND_TIMEOUT;
         let sent = async move {
             optional(turn.map(time::sleep_until)).await;
             let admitted = peer.admit_append(bytes).await;
-            let answered = peer.send(TrafficClass::Append, body).await?;
-            Ok(InFlightAppend { answered, deadline, bytes, _admitted: admitted })
+            let pending_response = peer.send(TrafficClass::Append, body).await?;
+            Ok(InFlightAppend { pending_response, deadline, bytes, _admitted: admitted })
         };
         self.sending = Some(Box::pin(async move {
             time::timeout_at(deadline, sent).await.unwrap_or(Err(PeerError::Timeout))
@@ -172,8 +172,8 @@ where
     }
 
     /// Handles the response to the oldest append.
-    fn answered(&mut self, body: Bytes) -> AppendResponse {
-        let append = self.in_flight.pop_front().expect("the oldest append was waited for");
+    fn on_response(&mut self, body: Bytes) -> AppendResponse {
+        let append = self.in_flight.pop_front().expect("a response implies an in-flight append");
         self.in_flight_bytes -= append.bytes;
         let result = rpc::decode_stream_appended(body);
         if !matches!(result, Ok(Ok(_))) {
@@ -200,8 +200,8 @@ where
 /// Waits for the oldest append's response or deadline. Returns `None` if nothing is in flight.
 async fn response_of(oldest: Option<&mut InFlightAppend>) -> Option<Result<Bytes, PeerError>> {
     let oldest = oldest?;
-    let answer = time::timeout_at(oldest.deadline, oldest.answered.outcome()).await;
-    Some(answer.unwrap_or(Err(PeerError::Timeout)))
+    let response = time::timeout_at(oldest.deadline, oldest.pending_response.outcome()).await;
+    Some(response.unwrap_or(Err(PeerError::Timeout)))
 }
 
 /// Waits until the delayed append is due and returns it. Returns `None` if there is none or it cannot be sent yet.

@@ -87,7 +87,7 @@ impl SnapshotTransfer {
     }
 
     async fn send_chunk(&self, peer: &Peer) -> Result<ChunkResponse, PeerError> {
-        let from = usize::try_from(self.acknowledged).expect("it is in memory");
+        let from = usize::try_from(self.acknowledged).expect("the snapshot is in memory");
         let end = self.data.len().min(from + CHUNK_BYTES_MAX);
         assert!(from < end || self.data.is_empty(), "a chunk carries data");
         let data = self.data.slice(from..end);
@@ -98,9 +98,9 @@ impl SnapshotTransfer {
             data,
         };
         let timeout = if end == self.data.len() { INSTALL_TIMEOUT } else { CHUNK_TIMEOUT };
-        let answer = peer.call(TrafficClass::Snapshot, chunk.encode(), timeout).await?;
-        ChunkResponse::decode(answer)
-            .map_err(|malformed| PeerError::Refused { reason: malformed.to_string() })
+        let response = peer.call(TrafficClass::Snapshot, chunk.encode(), timeout).await?;
+        ChunkResponse::decode(response)
+            .map_err(|malformed| PeerError::Rejected { reason: malformed.to_string() })
     }
 }
 

@@ -44,7 +44,7 @@ struct RequestTable {
 struct WaitingRequest {
     group: GroupId,
     to: ReplicaId,
-    answer: oneshot::Sender<Result<Bytes, PeerError>>,
+    response_sender: oneshot::Sender<Result<Bytes, PeerError>>,
 }
 
 impl Requests {
@@ -64,14 +64,15 @@ impl Requests {
     /// Registers a request. This happens before it is sent, so that the response cannot arrive first.
     fn begin(&self, group: GroupId, to: ReplicaId) -> (u64, oneshot::Receiver<Result<Bytes, PeerError>>) {
         let correlation = self.shared.next.fetch_add(1, Ordering::Relaxed);
-        let (answer, answered) = oneshot::channel();
-        let former = self.shared.waiting.lock().insert(correlation, WaitingRequest { group, to, answer });
+        let (response_sender, pending_response) = oneshot::channel();
+        let former =
+            self.shared.waiting.lock().insert(correlation, WaitingRequest { group, to, response_sender });
         assert!(former.is_none(), "correlation id {correlation} is already in use");
-        (correlation, answered)
+        (correlation, pending_response)
     }
 
     /// Completes the matching request with a response or rejection. Drops duplicate and late responses.
-    pub(crate) fn answer(&self, message: &Message) {
+    pub(crate) fn complete(&self, message: &Message) {
         let mut waiting = self.shared.waiting.lock();
         let Some(request) = waiting.get(&message.correlation) else { return };
         if request.group != message.group || request.to != message.from {
@@ -85,13 +86,13 @@ impl Requests {
         drop(waiting);
         let body = rpc::joined(&message.body);
         let outcome = match message.kind {
-            MessageKind::Answer => Ok(body),
+            MessageKind::Response => Ok(body),
             MessageKind::Rejection | MessageKind::Request => {
-                Err(PeerError::Refused { reason: String::from_utf8_lossy(&body).into_owned() })
+                Err(PeerError::Rejected { reason: String::from_utf8_lossy(&body).into_owned() })
             }
         };
         // The requester may have just stopped waiting.
-        drop(request.answer.send(outcome));
+        drop(request.response_sender.send(outcome));
     }
 
     #[cfg(test)]
@@ -126,18 +127,23 @@ impl Peer {
     }
 
     /// Queues a request and returns a handle for its response.
-    pub(crate) async fn send(&self, class: TrafficClass, body: Payload) -> Result<Answered, PeerError> {
+    pub(crate) async fn send(
+        &self,
+        class: TrafficClass,
+        body: Payload,
+    ) -> Result<PendingResponse, PeerError> {
         let Self { group, from, to, requests, connection, .. } = self;
         // Subscribe before sending, so that no later break is missed.
         let mut breaks = connection.breaks();
         breaks.borrow_and_update();
-        let (correlation, answered) = requests.begin(*group, *to);
+        let (correlation, pending_response) = requests.begin(*group, *to);
         // Dropping this removes the request from the table, including when the send fails.
-        let answered = Answered { requests: requests.clone(), correlation, answered, breaks };
+        let pending_response =
+            PendingResponse { requests: requests.clone(), correlation, pending_response, breaks };
         let (group, from, to) = (*group, *from, *to);
         let message = Message { group, from, to, kind: MessageKind::Request, correlation, body };
         connection.send(class, message).await?;
-        Ok(answered)
+        Ok(pending_response)
     }
 
     /// Sends a request and waits for its response.
@@ -153,19 +159,19 @@ impl Peer {
 }
 
 /// A pending response. Dropping it abandons the request.
-pub(crate) struct Answered {
+pub(crate) struct PendingResponse {
     requests: Requests,
     correlation: u64,
-    answered: oneshot::Receiver<Result<Bytes, PeerError>>,
+    pending_response: oneshot::Receiver<Result<Bytes, PeerError>>,
     breaks: watch::Receiver<u64>,
 }
 
-impl Answered {
+impl PendingResponse {
     pub(crate) async fn outcome(&mut self) -> Result<Bytes, PeerError> {
         tokio::select! {
             // Prefer a response that arrived before the break.
             biased;
-            answer = &mut self.answered => answer.unwrap_or(Err(PeerError::Broken)),
+            outcome = &mut self.pending_response => outcome.unwrap_or(Err(PeerError::Broken)),
             // A dropped transport also counts as a break.
             _ = self.breaks.changed() => Err(PeerError::Broken),
         }
@@ -173,18 +179,18 @@ impl Answered {
 }
 
 /// The pending response to a forwarded request.
-pub struct ForwardedResponse(pub(crate) Answered);
+pub struct ForwardedResponse(pub(crate) PendingResponse);
 
 impl ForwardedResponse {
     /// Waits for the response.
     ///
-    /// After [`PeerError::Refused`], the request had no effect. After any other error, its outcome is unknown.
+    /// After [`PeerError::Rejected`], the request had no effect. After any other error, its outcome is unknown.
     pub async fn received(mut self) -> Result<Bytes, PeerError> {
         self.0.outcome().await
     }
 }
 
-impl Drop for Answered {
+impl Drop for PendingResponse {
     fn drop(&mut self) {
         self.requests.shared.waiting.lock().remove(&self.correlation);
     }

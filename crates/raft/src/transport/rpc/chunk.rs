@@ -91,13 +91,13 @@ impl ChunkResponse {
 
     pub(crate) fn decode(mut from: Bytes) -> Result<Self, Malformed> {
         codec::expect_version(&mut from, VERSION, "response version")?;
-        let answer = match codec::take_u8(&mut from)? {
+        let response = match codec::take_u8(&mut from)? {
             0 => Self::Received { next: codec::take_u64(&mut from)? },
             1 => Self::Restart,
             2 => Self::Installed { vote: encoding::take_vote(&mut from)? },
             _ => return Err(Malformed("response kind")),
         };
         codec::finish(from, "response")?;
-        Ok(answer)
+        Ok(response)
     }
 }

@@ -132,8 +132,8 @@ fn responses_round_trip() {
         AppendEntriesResponse::Conflict,
         AppendEntriesResponse::HigherVote(vote()),
     ];
-    for answer in appended {
-        assert_eq!(decode_appended(encode_appended(&answer)), Ok(answer));
+    for response in appended {
+        assert_eq!(decode_appended(encode_appended(&response)), Ok(response));
     }
     let voted = VoteResponse::new(vote(), upto, true);
     assert_eq!(decode_voted(encode_voted(&voted)), Ok(voted));
@@ -143,23 +143,23 @@ fn responses_round_trip() {
         Err(StreamAppendError::Conflict(log_id(4, 8))),
         Err(StreamAppendError::HigherVote(vote())),
     ];
-    for answer in streamed {
-        assert_eq!(decode_stream_appended(encode_stream_appended(&answer)), Ok(answer));
+    for response in streamed {
+        assert_eq!(decode_stream_appended(encode_stream_appended(&response)), Ok(response));
     }
     let chunks = [
         ChunkResponse::Received { next: 9 },
         ChunkResponse::Restart,
         ChunkResponse::Installed { vote: vote() },
     ];
-    for answer in chunks {
-        assert_eq!(ChunkResponse::decode(answer.encode()), Ok(answer));
+    for response in chunks {
+        assert_eq!(ChunkResponse::decode(response.encode()), Ok(response));
     }
     let transferred = [
         Ok(()),
         Err(TransferLeaderError::VoteChanged { expected: vote(), actual: vote() }),
         Err(TransferLeaderError::LogNotFlushed { expected: upto, actual: None }),
     ];
-    for answer in transferred {
-        assert_eq!(decode_transferred(encode_transferred(&answer)), Ok(answer));
+    for response in transferred {
+        assert_eq!(decode_transferred(encode_transferred(&response)), Ok(response));
     }
 }

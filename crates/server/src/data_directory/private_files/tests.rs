@@ -106,7 +106,7 @@ async fn drive(client: &Client, receiver: TcpListener) -> Vec<String> {
     client.publish(event).await.unwrap();
     // The signed request arrives, and fails when the connection is dropped.
     drop(tokio::time::timeout(DEADLINE, receiver.accept()).await.expect("delivery is attempted").unwrap());
-    let shown = |answer: &dyn Debug| format!("{answer:?}");
+    let shown = |response: &dyn Debug| format!("{response:?}");
     let wrong = Sink { id: id.clone(), ..sink(&destination, format!("whsec_{SIGNING}!")) };
     vec![
         shown(&sinks.get_sink(GetSinkRequest { id: id.clone() }).await.unwrap()),
@@ -146,7 +146,7 @@ async fn sink_secrets_are_not_returned_logged_or_readable_by_others() {
     let addr = format!("http://{}", node.grpc);
     let options = Options { addr, ca_pem: None, key: Some(key.clone()), timeout: DEADLINE };
     let receiver = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let answers = drive(&Client::connect(options).await.unwrap(), receiver).await;
+    let responses = drive(&Client::connect(options).await.unwrap(), receiver).await;
     node.shutdown().await;
 
     let logged = String::from_utf8(lines.0.lock().clone()).unwrap();
@@ -154,7 +154,7 @@ async fn sink_secrets_are_not_returned_logged_or_readable_by_others() {
     for secret in [SIGNING, TWILIO, key.as_str()] {
         let line = logged.lines().find(|line| line.contains(secret));
         assert_eq!(line, None, "a log line has {secret}");
-        assert!(!answers.iter().any(|answer| answer.contains(secret)), "{answers:?}");
+        assert!(!responses.iter().any(|response| response.contains(secret)), "{responses:?}");
     }
     let mut found =
         vec![(data_dir.display().to_string(), fs::metadata(&data_dir).unwrap().permissions().mode() & 0o777)];

@@ -18,7 +18,7 @@ fn sink_of(account: AccountId, budget: &EgressBudget, url: &str) -> Arc<Webhook>
     Arc::new(webhook(&config(url), &policy, connector))
 }
 
-/// A server that accepts one connection and never answers.
+/// A server that accepts one connection and never responds.
 async fn hanging(budget: &EgressBudget) -> (tokio::net::TcpStream, AbortOnDropHandle<Outcome>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let sink = sink_of(fixture::ACCOUNT, budget, &format!("http://{}/", listener.local_addr().unwrap()));
@@ -31,7 +31,7 @@ async fn hanging(budget: &EgressBudget) -> (tokio::net::TcpStream, AbortOnDropHa
 async fn request_over_the_budget_waits_and_delays_no_other_account() {
     let budget = one_connection_each();
     let (stream, attempt) = hanging(&budget).await;
-    let receiver = Receiver::answering(200).await;
+    let receiver = Receiver::with_status(200).await;
     let sink = sink_of(fixture::ACCOUNT, &budget, &receiver.url());
     let waiting = TaskTracker::new().spawn(async move { attempt_one(&sink).await });
     while !budget.of(fixture::ACCOUNT).is_awaited() {
@@ -49,7 +49,7 @@ async fn request_over_the_budget_waits_and_delays_no_other_account() {
 async fn connection_wait_times_out_without_blaming_an_event() {
     let budget = one_connection_each().with_wait_max(Duration::from_millis(1));
     let _hanging = hanging(&budget).await;
-    let receiver = Receiver::answering(200).await;
+    let receiver = Receiver::with_status(200).await;
     let outcome = attempt_one(&sink_of(fixture::ACCOUNT, &budget, &receiver.url())).await;
     assert!(matches!(outcome, Outcome::SinkDown { .. }), "{outcome:?}");
     assert_eq!(why(&outcome).class, Failure::CONNECTION_BUDGET);
@@ -60,7 +60,7 @@ async fn connection_wait_times_out_without_blaming_an_event() {
 async fn idle_connection_is_evicted_for_another_account() {
     let limits = ConnectionLimits { connections_max: 1, account_connections_max: 1 };
     let (budget, receiver) =
-        (EgressBudget::new(limits, Environment::system()), Receiver::answering(200).await);
+        (EgressBudget::new(limits, Environment::system()), Receiver::with_status(200).await);
     let mut idle = sink_of(fixture::ACCOUNT, &budget, &receiver.url());
     Arc::get_mut(&mut idle).unwrap().client.set_idle_max(Duration::from_secs(3600));
     assert_eq!(attempt_one(&idle).await, Outcome::OK);
@@ -80,7 +80,7 @@ async fn budget_beside(others: u8) -> (EgressBudget, Vec<ConnectionPermit>) {
 #[tokio::test]
 async fn a_burst_shares_one_connection_only_while_connections_are_scarce() {
     for (others, connections) in [(0, 3), (48, 1)] {
-        let ((budget, _permits), receiver) = (budget_beside(others).await, Receiver::answering(200).await);
+        let ((budget, _permits), receiver) = (budget_beside(others).await, Receiver::with_status(200).await);
         let mut sink = sink_of(fixture::ACCOUNT, &budget, &receiver.url());
         Arc::get_mut(&mut sink).unwrap().client.set_reuse_wait_max(Duration::from_secs(60));
         let outcomes = tokio::join!(attempt_one(&sink), attempt_one(&sink), attempt_one(&sink));

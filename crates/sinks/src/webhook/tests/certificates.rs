@@ -12,7 +12,7 @@ use tokio_rustls::TlsAcceptor;
 use super::*;
 use crate::{Factory, KindSettings};
 
-struct Authority {
+struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
     certificate: Certificate,
 }
@@ -23,7 +23,7 @@ struct Issued {
     key: KeyPair,
 }
 
-impl Authority {
+impl CertificateAuthority {
     fn new(name: &str) -> Self {
         let mut parameters = CertificateParams::default();
         parameters.distinguished_name.push(DnType::CommonName, name);
@@ -40,7 +40,7 @@ impl Authority {
         Issued { certificate: parameters.signed_by(&key, &self.issuer).unwrap(), key }
     }
 
-    /// Asks clients for a certificate of this authority.
+    /// Requires a client certificate signed by this CA.
     fn verifier(&self) -> Arc<dyn ClientCertVerifier> {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.der().clone()).unwrap();
@@ -49,7 +49,7 @@ impl Authority {
     }
 }
 
-/// A receiver at `localhost` that answers every request with 200.
+/// A receiver at `localhost` that responds to every request with 200.
 async fn receiver(
     certificate: &Issued,
     version: &'static SupportedProtocolVersion,
@@ -63,12 +63,12 @@ async fn receiver(
         .with_client_cert_verifier(clients)
         .with_single_cert(vec![certificate.certificate.der().clone()], key.into())
         .unwrap();
-    Receiver::start_behind(Some(TlsAcceptor::from(Arc::new(server))), |_| response_with(200, "")).await
+    Receiver::start_with_tls(Some(TlsAcceptor::from(Arc::new(server))), |_| response_with(200, "")).await
 }
 
-fn trusting(authority: &Authority, receiver: &Receiver) -> WebhookSink {
+fn trusting(ca: &CertificateAuthority, receiver: &Receiver) -> WebhookSink {
     let destination = format!("https://localhost:{}/hook", receiver.address().port());
-    WebhookSink { ca_certificates: authority.certificate.pem(), ..config(&destination) }
+    WebhookSink { ca_certificates: ca.certificate.pem(), ..config(&destination) }
 }
 
 /// One attempt of a sink as the node builds it.
@@ -81,7 +81,7 @@ async fn attempt(config: WebhookSink) -> Outcome {
 
 #[tokio::test]
 async fn receiver_is_always_verified_against_the_custom_cas() {
-    let (own, other) = (Authority::new("own"), Authority::new("other"));
+    let (own, other) = (CertificateAuthority::new("own"), CertificateAuthority::new("other"));
     for (certificate, trusted, problem) in [
         (own.issue("localhost", 2099), &own, None),
         (own.issue("localhost", 2099), &other, Some("is not signed by a CA that the sink trusts")),
@@ -93,11 +93,7 @@ async fn receiver_is_always_verified_against_the_custom_cas() {
         let Some(problem) = problem else {
             assert_eq!(outcome, Outcome::OK);
             let public = WebhookSink { ca_certificates: String::new(), ..trusting(trusted, &receiver) };
-            assert_eq!(
-                why(&attempt(public).await).class,
-                Failure::TLS,
-                "the public authorities do not know it"
-            );
+            assert_eq!(why(&attempt(public).await).class, Failure::TLS, "the public CAs did not sign it");
             continue;
         };
         assert!(matches!(outcome, Outcome::SinkDown { .. }));
@@ -109,27 +105,27 @@ async fn receiver_is_always_verified_against_the_custom_cas() {
 
 #[tokio::test]
 async fn client_certificate_is_presented_and_rejection_is_an_outage() {
-    let (authority, other) = (Authority::new("own"), Authority::new("other"));
-    let server = authority.issue("localhost", 2099);
+    let (ca, other) = (CertificateAuthority::new("own"), CertificateAuthority::new("other"));
+    let server = ca.issue("localhost", 2099);
     for version in [&TLS12, &TLS13] {
-        let receiver = receiver(&server, version, authority.verifier()).await;
-        let showing = |certificate: Option<&Issued>| WebhookSink {
+        let receiver = receiver(&server, version, ca.verifier()).await;
+        let with_identity = |certificate: Option<&Issued>| WebhookSink {
             client_certificate: certificate.map(|issued| issued.certificate.pem()).unwrap_or_default(),
             client_key: certificate.map(|issued| issued.key.serialize_pem()),
-            ..trusting(&authority, &receiver)
+            ..trusting(&ca, &receiver)
         };
-        assert_eq!(attempt(showing(Some(&authority.issue("sink", 2099)))).await, Outcome::OK);
+        assert_eq!(attempt(with_identity(Some(&ca.issue("sink", 2099)))).await, Outcome::OK);
         for (certificate, problem) in [
             (Some(other.issue("sink", 2099)), "does not trust the CA that issued the client certificate"),
             (None, if version.version == TLS13.version { "requires a client certificate" } else { "" }),
         ] {
-            let outcome = attempt(showing(certificate.as_ref())).await;
+            let outcome = attempt(with_identity(certificate.as_ref())).await;
             assert!(matches!(outcome, Outcome::SinkDown { .. }), "{outcome:?}");
             assert_eq!(why(&outcome).class, Failure::TLS);
             assert!(why(&outcome).message.contains(problem), "{}", why(&outcome).message);
         }
         let connections = receiver.connections();
-        let outcome = attempt(showing(Some(&authority.issue("sink", 2020)))).await;
+        let outcome = attempt(with_identity(Some(&ca.issue("sink", 2020)))).await;
         assert!(matches!(outcome, Outcome::SinkDown { .. }), "{outcome:?}");
         let problem =
             "the client certificate expired on 2020-01-01T00:00:00Z: update the sink with a new certificate";
@@ -140,10 +136,10 @@ async fn client_certificate_is_presented_and_rejection_is_an_outage() {
 
 #[test]
 fn certificates_that_cannot_be_used_name_their_field() {
-    let authority = Authority::new("own");
-    let one = authority.issue("one", 2099);
+    let ca = CertificateAuthority::new("own");
+    let one = ca.issue("one", 2099);
     let (chain, key) = (one.certificate.pem(), one.key.serialize_pem());
-    let other_key = authority.issue("other", 2099).key.serialize_pem();
+    let other_key = ca.issue("other", 2099).key.serialize_pem();
     let trust = |pem: &str, destination: &str| {
         let config = WebhookSink { ca_certificates: pem.to_owned(), ..config(destination) };
         config.check(&EgressPolicy { allow_http: true, ..EgressPolicy::default() })
@@ -177,9 +173,9 @@ fn certificates_that_cannot_be_used_name_their_field() {
         assert_eq!(error.field, format!("webhook.{field}"), "{error}");
         assert!(error.problem.contains(problem), "{error}");
     }
-    let authorities = authority.certificate.pem() + &Authority::new("other").certificate.pem();
-    assert_eq!(trust(&authorities, https), Ok(()));
-    assert_eq!(pair(&(chain + &authorities), &key), Ok(()));
+    let ca_bundle = ca.certificate.pem() + &CertificateAuthority::new("other").certificate.pem();
+    assert_eq!(trust(&ca_bundle, https), Ok(()));
+    assert_eq!(pair(&(chain + &ca_bundle), &key), Ok(()));
 }
 
 #[tokio::test]

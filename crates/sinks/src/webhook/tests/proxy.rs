@@ -9,8 +9,8 @@ fn through(proxy: EgressProxy, policy: EgressPolicy) -> EgressPolicy {
 
 #[tokio::test]
 async fn sink_connects_through_the_proxy_to_an_address_that_was_checked() {
-    let receiver = Receiver::answering(200).await;
-    let proxy = Proxy::answering("HTTP/1.1 200 Connection established").await;
+    let receiver = Receiver::with_status(200).await;
+    let proxy = Proxy::with_status_line("HTTP/1.1 200 Connection established").await;
     let policy = through(EgressProxy::new(&proxy.url()).unwrap(), dev());
     let named = config(&format!("http://localhost:{}/", receiver.address().port()));
     let sink = sink_under(&named, policy.clone());
@@ -26,19 +26,19 @@ async fn sink_connects_through_the_proxy_to_an_address_that_was_checked() {
     let private = EgressPolicy { allow_loopback: false, ..policy };
     let outcome = attempt_one(&sink_under(&named, private)).await;
     assert_eq!(why(&outcome).class, Failure::ADDRESS_FORBIDDEN);
-    assert_eq!(proxy.targets().len(), 1, "the proxy was not asked");
+    assert_eq!(proxy.targets().len(), 1, "the proxy was not contacted");
 }
 
 #[tokio::test]
 async fn proxy_that_resolves_names_gets_them_and_no_forbidden_address() {
     let receiver = Receiver::start(|_| response_with(500, "secret of the network")).await;
-    let proxy = Proxy::answering("HTTP/1.1 200 OK").await;
+    let proxy = Proxy::with_status_line("HTTP/1.1 200 OK").await;
     let resolving = EgressProxy::new(&proxy.url()).unwrap().resolving_names();
     let policy = EgressPolicy { allow_http: true, proxy: Some(resolving), ..EgressPolicy::default() };
     let port = receiver.address().port();
     let named = config(&format!("http://no-such-host.invalid:{port}/"));
     let outcome = attempt_one(&sink_under(&named, policy.clone())).await;
-    assert_eq!(why(&outcome).message, "500 Internal Server Error", "who answered is not known");
+    assert_eq!(why(&outcome).message, "500 Internal Server Error", "the peer's address is unknown");
     assert_eq!(proxy.targets(), [format!("no-such-host.invalid:{port}")]);
 
     let literal = webhook(
@@ -52,7 +52,7 @@ async fn proxy_that_resolves_names_gets_them_and_no_forbidden_address() {
 
 #[tokio::test]
 async fn proxy_rejection_is_an_outage_without_a_receiver_status() {
-    let receiver = Receiver::answering(200).await;
+    let receiver = Receiver::with_status(200).await;
     for (status, problem) in [
         ("HTTP/1.1 403 No", "the operator's proxy denied access to the destination (403 Forbidden)"),
         (
@@ -62,7 +62,7 @@ async fn proxy_rejection_is_an_outage_without_a_receiver_status() {
         ("HTTP/1.0 502 No", "the operator's proxy could not reach the destination (502 Bad Gateway)"),
         ("SSH-2.0", "the operator's proxy returned an invalid HTTP response"),
     ] {
-        let proxy = Proxy::answering(status).await;
+        let proxy = Proxy::with_status_line(status).await;
         let policy = through(EgressProxy::new(&proxy.url()).unwrap(), dev());
         let outcome = attempt_one(&sink_under(&config(&receiver.url()), policy)).await;
         assert!(matches!(outcome, Outcome::SinkDown { .. }), "{outcome:?}");

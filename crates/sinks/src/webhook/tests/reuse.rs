@@ -2,18 +2,18 @@
 
 use super::*;
 
-/// Answers the first `answered` requests of each connection with 200, reads one more, and closes. Returns the address and
+/// Responds to the first `responses` requests of each connection with 200, reads one more, and closes. Returns the address and
 /// the count of requests that were read.
 async fn closing_after(
-    answered: &'static [usize],
+    responses: &'static [usize],
 ) -> (SocketAddr, watch::Receiver<usize>, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (read, requests) = watch::channel(0);
     let serving = TaskTracker::new().spawn(async move {
-        for answered in answered {
+        for responses in responses {
             let (mut stream, _) = listener.accept().await.unwrap();
-            for request in 0..=*answered {
+            for request in 0..=*responses {
                 let mut bytes = Vec::new();
                 while !bytes.ends_with(b"}") {
                     assert!(
@@ -22,7 +22,7 @@ async fn closing_after(
                     );
                 }
                 read.send_modify(|read| *read += 1);
-                if request < *answered {
+                if request < *responses {
                     stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
                 }
             }
@@ -36,7 +36,7 @@ async fn request_lost_on_a_reused_connection_is_repeated_once_on_a_new_one() {
     let (address, requests, _serving) = closing_after(&[1, 2, 0]).await;
     let sink = sink(&config(&format!("http://{address}/")));
     assert_eq!(attempt_one(&sink).await, Outcome::OK);
-    assert_eq!(attempt_one(&sink).await, Outcome::OK, "lost, and taken by a new connection");
+    assert_eq!(attempt_one(&sink).await, Outcome::OK, "the request is resent on a new connection");
     assert_eq!(*requests.borrow(), 3);
     assert_eq!(attempt_one(&sink).await, Outcome::OK);
     // Lost twice: on the reused connection, and on the new one.

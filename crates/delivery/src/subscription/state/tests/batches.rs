@@ -2,18 +2,18 @@
 
 use super::*;
 
-const BATCH: Abilities = Abilities { batch_events_max: 4, atomic_batch: false, ..SINGLE };
+const BATCH: Capabilities = Capabilities { batch_events_max: 4, atomic_batch: false, ..SINGLE };
 
 fn why() -> Failure {
-    Failure { class: "test", status: 400, message: String::new(), answer: None }
+    Failure { class: "test", status: 400, message: String::new(), response_body: None }
 }
 
-pub(super) fn rejected() -> Answer {
-    Answer::Rejected { why: why() }
+pub(super) fn rejected() -> SinkOutcome {
+    SinkOutcome::Rejected { why: why() }
 }
 
-pub(super) fn retry() -> Answer {
-    Answer::Retry { after: None, why: why() }
+pub(super) fn retry() -> SinkOutcome {
+    SinkOutcome::Retry { after: None, why: why() }
 }
 
 fn offsets(items: &[AttemptItem]) -> Vec<u64> {
@@ -64,13 +64,13 @@ fn dead_letters_fail(world: &mut World, requests: Vec<DeadLetterRequest>) {
 pub(super) fn finish(
     world: &mut World,
     items: Vec<AttemptItem>,
-    outcomes: impl IntoIterator<Item = Answer>,
+    outcomes: impl IntoIterator<Item = SinkOutcome>,
     atomic: bool,
 ) {
     let results: Vec<_> =
         items.into_iter().zip(outcomes).map(|(item, outcome)| AttemptResult { item, outcome }).collect();
     for AttemptResult { item, outcome } in &results {
-        if *outcome == Answer::OK {
+        if *outcome == SinkOutcome::OK {
             world.settled.insert(item.event.offset.0);
             world.delivered.push(item.event.offset.0);
             world.delivered_since_crash.insert(item.event.offset.0);
@@ -94,7 +94,7 @@ pub(super) fn rejected_again(world: &mut World) -> Vec<AttemptItem> {
 pub(super) fn end_reads(world: &mut World) {
     for work in std::mem::take(&mut world.works) {
         match work {
-            read @ Work::Read(_) => world.end(read, How::Well),
+            read @ Work::Read(_) => world.end(read, WorkResult::Success),
             other => world.works.push(other),
         }
     }
@@ -114,7 +114,7 @@ fn rejected_event_is_a_dead_letter_when_it_is_rejected_again_after_a_delivery_on
     assert!(dead_letters(&mut world).is_empty());
     let items = world.attempt(SINGLE);
     assert_eq!(offsets(&items), [2]);
-    finish(&mut world, items, [Answer::OK], false);
+    finish(&mut world, items, [SinkOutcome::OK], false);
     let items = rejected_again(&mut world);
     assert_eq!(offsets(&items), [0]);
     finish(&mut world, items, [rejected()], false);
@@ -131,7 +131,7 @@ fn unsendable_event_is_dead_lettered_before_later_events_of_its_key_are_sent() {
     let mut world = handed_over_with_invalid(&[1, 1, 2], 0);
     let items = world.attempt(BATCH);
     assert_eq!(offsets(&items), [2]);
-    finish(&mut world, items, [Answer::OK], false);
+    finish(&mut world, items, [SinkOutcome::OK], false);
     let requests = dead_letters(&mut world);
     assert_eq!(requests.len(), 1);
     assert_eq!((requests[0].reason, requests[0].detail.as_str()), (Reason::SchemaVersion, "not valid"));
@@ -145,7 +145,7 @@ fn event_that_must_not_be_sent_waits_for_earlier_events_of_its_key() {
     let mut world = handed_over_with_invalid(&[1, 1, 1], 1);
     let items = world.attempt(BATCH);
     assert_eq!(offsets(&items), [0]);
-    assert!(dead_letters(&mut world).is_empty(), "the event is not given up before its turn");
+    assert!(dead_letters(&mut world).is_empty(), "the event is not dead-lettered before its turn");
     finish(&mut world, items, [retry()], false);
     world.advance();
     world.apply();
@@ -156,7 +156,7 @@ fn event_that_must_not_be_sent_waits_for_earlier_events_of_its_key() {
 #[test]
 fn oversized_event_is_dead_lettered_without_an_attempt() {
     let mut world = handed_over(&[1, 2]);
-    let small = Abilities { event_bytes_max: 4, ..BATCH };
+    let small = Capabilities { event_bytes_max: 4, ..BATCH };
     assert!(world.attempt(small).is_empty());
     let requests = dead_letters(&mut world);
     let reasons: Vec<_> = requests.iter().map(|request| (request.reason, request.attempts)).collect();
@@ -168,14 +168,14 @@ fn oversized_event_is_dead_lettered_without_an_attempt() {
 fn unsendable_event_starts_no_probe() {
     let mut world = handed_over(&[1]);
     world.breaker.trip(0, |_| 0);
-    let small = Abilities { event_bytes_max: 4, ..BATCH };
+    let small = Capabilities { event_bytes_max: 4, ..BATCH };
     assert!(world.attempt(small).is_empty());
     assert_eq!(world.breaker.allowed(0), crate::judgement::Allowed::OneProbe);
 }
 
 #[test]
 fn only_the_event_at_fault_of_a_rejected_atomic_batch_becomes_a_dead_letter() {
-    let abilities = Abilities { atomic_batch: true, ..BATCH };
+    let capabilities = Capabilities { atomic_batch: true, ..BATCH };
     let mut world = handed_over(&[1, 2, 2, 3, 4, 5]);
     let at_fault = 1;
     let mut sent = Vec::new();
@@ -190,13 +190,13 @@ fn only_the_event_at_fault_of_a_rejected_atomic_batch_becomes_a_dead_letter() {
             world.begin_actions();
             end_reads(&mut world);
         }
-        let items = world.attempt(abilities);
+        let items = world.attempt(capabilities);
         if items.is_empty() {
             break;
         }
         sent.push(offsets(&items));
         let rejects = offsets(&items).contains(&at_fault);
-        let outcome = if rejects { rejected() } else { Answer::OK };
+        let outcome = if rejects { rejected() } else { SinkOutcome::OK };
         let outcomes = vec![outcome; items.len()];
         finish(&mut world, items, outcomes, true);
     }
@@ -207,18 +207,18 @@ fn only_the_event_at_fault_of_a_rejected_atomic_batch_becomes_a_dead_letter() {
 
 #[test]
 fn failed_atomic_batch_parks_no_key_before_each_event_was_tried_alone() {
-    let abilities = Abilities { atomic_batch: true, ..BATCH };
+    let capabilities = Capabilities { atomic_batch: true, ..BATCH };
     let mut world = handed_over(&[1, 2, 3]);
-    let items = world.attempt(abilities);
+    let items = world.attempt(capabilities);
     finish(&mut world, items, [retry(), retry(), retry()], true);
     assert_eq!((world.machine.parked_keys(), world.breaker.is_down()), (0, false));
-    assert_eq!(offsets(&world.attempt(abilities)), [0]);
-    assert_eq!(offsets(&world.attempt(abilities)), [1]);
+    assert_eq!(offsets(&world.attempt(capabilities)), [0]);
+    assert_eq!(offsets(&world.attempt(capabilities)), [1]);
 }
 
 #[test]
 fn parked_key_batches_limit_crash_duplicates_to_one_window() {
-    let atomic = Abilities { batch_events_max: WINDOW - 1, ..SINGLE };
+    let atomic = Capabilities { batch_events_max: WINDOW - 1, ..SINGLE };
     let mut world = World::new([vec![1; 3 * WINDOW], vec![2, 3, 4]].concat(), 0);
     world.fan_out(1);
     let first = world.attempt(atomic);
@@ -234,10 +234,10 @@ fn parked_key_batches_limit_crash_duplicates_to_one_window() {
         let items = world.attempt(if world.delivered.is_empty() { SINGLE } else { atomic });
         batch_events_max = batch_events_max.max(items.iter().filter(|item| item.parked).count());
         if !items.is_empty() {
-            finish(&mut world, items, std::iter::repeat(Answer::OK), true);
+            finish(&mut world, items, std::iter::repeat(SinkOutcome::OK), true);
         }
     }
-    assert!(batch_events_max > 1, "the parked key went out in a batch");
+    assert!(batch_events_max > 1, "the parked key was sent in a batch");
     assert_eq!(world.repeated_by_a_crash(), WINDOW);
     check_all_settled(world);
 }

@@ -7,15 +7,15 @@ use super::{
     *,
 };
 
-fn refuse(world: &mut World, why: DeadLetterFailure) {
+fn fail_dead_letter(world: &mut World, why: DeadLetterFailure) {
     let [request] = <[DeadLetterRequest; 1]>::try_from(dead_letters(world)).expect("one dead letter");
     world.on(SubscriptionEvent::DeadLetterFailed { request, why });
 }
 
 /// Advances the clock to the next retry.
 fn wait(world: &mut World) {
-    assert!(dead_letters(world).is_empty(), "the dead letter waits before the next try");
-    world.now_ms = world.tick().wake_at_ms.expect("the dead letter is tried again");
+    assert!(dead_letters(world).is_empty(), "the dead letter waits before the next attempt");
+    world.now_ms = world.tick().wake_at_ms.expect("the dead letter is retried");
 }
 
 #[test]
@@ -27,9 +27,9 @@ fn retention_settles_without_a_dead_letter_when_the_stream_or_disk_is_full() {
     for (why, reason) in table {
         let mut world = handed_over(&[1, 2]);
         world.on(SubscriptionEvent::ExpireBelow(Offset(1)));
-        refuse(&mut world, DeadLetterFailure::Unavailable);
+        fail_dead_letter(&mut world, DeadLetterFailure::Unavailable);
         wait(&mut world);
-        refuse(&mut world, why);
+        fail_dead_letter(&mut world, why);
         assert_eq!(world.machine.low_water(), Some(Offset(1)));
         assert_eq!(world.machine.counters().settled, BTreeMap::from([(Outcome::Expired(reason), 1)]));
     }
@@ -42,13 +42,13 @@ fn event_over_quota_is_held_with_its_key_until_there_is_room() {
     finish(&mut world, items, [rejected()], false);
     let items = world.attempt(SINGLE);
     assert_eq!(items[0].event.offset, Offset(2), "only the key of the held event waits");
-    finish(&mut world, items, [Answer::OK], false);
+    finish(&mut world, items, [SinkOutcome::OK], false);
     let items = rejected_again(&mut world);
     finish(&mut world, items, [rejected()], false);
-    refuse(&mut world, DeadLetterFailure::OverQuota);
+    fail_dead_letter(&mut world, DeadLetterFailure::OverQuota);
     for _ in 0..3 {
         wait(&mut world);
-        refuse(&mut world, DeadLetterFailure::OverQuota);
+        fail_dead_letter(&mut world, DeadLetterFailure::OverQuota);
         assert!(world.attempt(SINGLE).is_empty());
     }
     assert_eq!(world.machine.counters().settled, BTreeMap::from([(Outcome::Delivered, 1)]));
@@ -71,24 +71,24 @@ fn parked_event_over_quota_stays_parked_until_retention_overtakes_it() {
         world.begin();
         for work in std::mem::take(&mut world.works) {
             match work {
-                Work::Attempt(item) => world.end(Work::Attempt(item), How::Later),
-                Work::Read(read) => world.end(Work::Read(read), How::Well),
+                Work::Attempt(item) => world.end(Work::Attempt(item), WorkResult::Retry),
+                Work::Read(read) => world.end(Work::Read(read), WorkResult::Success),
                 Work::DeadLetter(request) => break 'attempts request,
             }
         }
         world.now_ms += 60;
-        assert!(world.now_ms < 60_000, "an event is given up after its last attempt");
+        assert!(world.now_ms < 60_000, "an event is dead-lettered after its last attempt");
     };
     assert!(request.item.parked);
     world.on(SubscriptionEvent::DeadLetterFailed { request, why: DeadLetterFailure::OverQuota });
     assert_eq!((world.machine.parked_keys(), world.machine.low_water()), (1, Some(Offset(0))));
     wait(&mut world);
-    refuse(&mut world, DeadLetterFailure::OverQuota);
-    assert!(world.attempt(SINGLE).is_empty(), "the event was given up and is not attempted again");
+    fail_dead_letter(&mut world, DeadLetterFailure::OverQuota);
+    assert!(world.attempt(SINGLE).is_empty(), "the event was dead-lettered and is not attempted again");
 
     world.on(SubscriptionEvent::ExpireBelow(Offset(1)));
     wait(&mut world);
-    refuse(&mut world, DeadLetterFailure::OverQuota);
+    fail_dead_letter(&mut world, DeadLetterFailure::OverQuota);
     let expired = BTreeMap::from([(Outcome::Expired(Reason::DeadLetterBudget), 1)]);
     assert_eq!(world.machine.counters().settled, expired);
     assert_eq!(world.machine.low_water(), Some(Offset(1)));
@@ -132,9 +132,9 @@ fn retention_does_not_wait_for_the_retry_of_a_key_that_could_not_be_parked() {
     }
     assert_eq!(world.machine.parked_keys(), 2, "the third key waits in the window");
     world.on(SubscriptionEvent::ExpireBelow(Offset(3)));
-    let given_up = world.tick().work.into_iter().filter_map(|action| match action {
+    let dead_lettered = world.tick().work.into_iter().filter_map(|action| match action {
         Action::WriteDeadLetter(request) => Some(request.item.event.offset),
         _ => None,
     });
-    assert_eq!(given_up.collect::<Vec<_>>(), [Offset(2)], "the parked keys are read first");
+    assert_eq!(dead_lettered.collect::<Vec<_>>(), [Offset(2)], "the parked keys are read first");
 }

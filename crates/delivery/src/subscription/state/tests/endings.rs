@@ -37,7 +37,7 @@ fn detached_subscription_starts_nothing_and_still_replicates_its_progress() {
     let mut world = World::new(vec![1, 2], 0);
     world.fan_out(2);
     let item = world.attempt(SINGLE).remove(0);
-    world.end(Work::Attempt(item), How::Well);
+    world.end(Work::Attempt(item), WorkResult::Success);
     world.advance();
     let actions = world.on(SubscriptionEvent::Detached);
     assert!(actions.run_worker, "the worker aborts its actions");
@@ -54,16 +54,16 @@ fn event_that_may_be_attempted_again_is_not_in_flight() {
     world.begin();
     assert_eq!(world.machine.busy(), 1);
     let attempt = world.works.remove(0);
-    world.end(attempt, How::Later);
+    world.end(attempt, WorkResult::Retry);
     world.now_ms += 1_000;
     world.begin_actions();
     let read = world.works.remove(0);
-    world.end(read, How::Well);
+    world.end(read, WorkResult::Success);
     world.begin_actions();
     assert_eq!(
         (world.machine.busy(), world.machine.parked_keys.queued_or_busy()),
         (0, 1),
-        "a stop does not wait for it"
+        "shutdown does not wait for it"
     );
     assert_eq!(world.attempt(SINGLE).len(), 1);
 }

@@ -13,13 +13,13 @@ const PUBLISHED_UNTIL_MS: u64 = 34_000;
 const DRAINED_MS: u64 = 15 * 60_000;
 const ADVANCE_INTERVAL_MS: u64 = 50;
 const FAN_OUT_INTERVAL_MS: u64 = 20;
-const ANSWER_MS: u64 = 5;
+const RESPONSE_MS: u64 = 5;
 const TIMEOUT_MS: u64 = 15_000;
 const PARKED_KEYS_MAX: usize = 16_384;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
-    Refused,
+    ConnectionRefused,
     Reset,
     Tls,
     Dns,
@@ -29,7 +29,7 @@ enum Fault {
 }
 
 const FAULTS: [Fault; 7] = [
-    Fault::Refused,
+    Fault::ConnectionRefused,
     Fault::Reset,
     Fault::Tls,
     Fault::Dns,
@@ -72,7 +72,7 @@ impl Receiver {
 struct Attempt {
     item: AttemptItem,
     probe: Option<u64>,
-    answer: Answer,
+    response: SinkOutcome,
 }
 
 /// A subscription, the log of its events, and the receiver.
@@ -198,7 +198,7 @@ impl Run {
     }
 
     /// Simulates a request and returns the response and its latency.
-    fn request(&mut self, item: &AttemptItem) -> (Answer, u64) {
+    fn request(&mut self, item: &AttemptItem) -> (SinkOutcome, u64) {
         self.receiver.requests += 1;
         let (fault, draw) = (self.scenario.fault, self.draw());
         let fails = OUTAGE_MS.contains(&self.now_ms) && draw % 1_000 < self.scenario.failing;
@@ -208,24 +208,24 @@ impl Run {
             self.receiver.accept(item.event.key.0, item.event.offset.0);
         }
         if !fails {
-            return (Answer::OK, ANSWER_MS);
+            return (SinkOutcome::OK, RESPONSE_MS);
         }
         let why = |class| Failure::new(class, "outage");
-        let answer = match fault {
-            Fault::Refused => Answer::SinkDown { after: None, why: why(Failure::CONNECT) },
-            Fault::Tls => Answer::SinkDown { after: None, why: why(Failure::TLS) },
-            Fault::Dns => Answer::SinkDown { after: None, why: why(Failure::DNS) },
-            Fault::Reset => Answer::Retry { after: None, why: why(Failure::CONNECTION_LOST) },
-            Fault::Timeout => Answer::Retry { after: None, why: why(Failure::TIMEOUT) },
+        let response = match fault {
+            Fault::ConnectionRefused => SinkOutcome::SinkDown { after: None, why: why(Failure::CONNECT) },
+            Fault::Tls => SinkOutcome::SinkDown { after: None, why: why(Failure::TLS) },
+            Fault::Dns => SinkOutcome::SinkDown { after: None, why: why(Failure::DNS) },
+            Fault::Reset => SinkOutcome::Retry { after: None, why: why(Failure::CONNECTION_LOST) },
+            Fault::Timeout => SinkOutcome::Retry { after: None, why: why(Failure::TIMEOUT) },
             Fault::ServerError => {
-                Answer::Retry { after: None, why: why(Failure::HTTP_STATUS).with_status(500) }
+                SinkOutcome::Retry { after: None, why: why(Failure::HTTP_STATUS).with_status(500) }
             }
-            Fault::Throttled => Answer::Throttled {
+            Fault::Throttled => SinkOutcome::Throttled {
                 after: (draw & (1 << 41) > 0).then_some(Duration::from_secs(1)),
                 why: why(Failure::HTTP_STATUS).with_status(429),
             },
         };
-        (answer, if fault == Fault::Timeout { TIMEOUT_MS } else { ANSWER_MS })
+        (response, if fault == Fault::Timeout { TIMEOUT_MS } else { RESPONSE_MS })
     }
 
     /// Starts what can be started. Returns the time of the next tick.
@@ -257,10 +257,10 @@ impl Run {
                 let Action::StartAttempt { items, probe } = action else {
                     panic!("{:?}: {action:?}", self.scenario)
                 };
-                let item = items.into_iter().next().expect("one event goes at a time");
-                let (answer, takes_ms) = self.request(&item);
-                let place = (self.now_ms + takes_ms, self.receiver.requests);
-                self.running.insert(place, Attempt { item, probe, answer });
+                let item = items.into_iter().next().expect("one event is sent at a time");
+                let (response, takes_ms) = self.request(&item);
+                let order_key = (self.now_ms + takes_ms, self.receiver.requests);
+                self.running.insert(order_key, Attempt { item, probe, response });
             }
         }
     }
@@ -280,8 +280,8 @@ impl Run {
                 next_fan_out_ms = self.now_ms + FAN_OUT_INTERVAL_MS;
             }
             while let Some(entry) = self.running.first_entry().filter(|entry| entry.key().0 <= self.now_ms) {
-                let Attempt { item, probe, answer } = entry.remove();
-                let results = vec![AttemptResult { item, outcome: answer }];
+                let Attempt { item, probe, response } = entry.remove();
+                let results = vec![AttemptResult { item, outcome: response }];
                 self.on(SubscriptionEvent::AttemptFinished { results, atomic: true });
                 self.breaker.end_attempt(probe);
             }
@@ -297,7 +297,7 @@ impl Run {
             let publishes = self.published < self.scenario.events;
             let next = [
                 wake_at_ms,
-                self.running.first_key_value().map(|(place, _)| place.0),
+                self.running.first_key_value().map(|(order_key, _)| order_key.0),
                 publishes.then_some(next_fan_out_ms),
                 Some(next_advance_ms),
             ];
@@ -307,7 +307,7 @@ impl Run {
         let delivered = BTreeMap::from([(Outcome::Delivered, self.scenario.events)]);
         assert_eq!(settled, delivered, "{:?}", self.scenario);
         assert_eq!(self.receiver.accepted.len() as u64, self.scenario.events, "{:?}", self.scenario);
-        #[expect(clippy::cast_precision_loss, reason = "a ratio for people")]
+        #[expect(clippy::cast_precision_loss, reason = "the ratio is only displayed")]
         let ratio = self.receiver.requests as f64 / self.scenario.events as f64;
         assert!(ratio < 2.0, "{:?}: {ratio} requests per event", self.scenario);
         ratio

@@ -18,7 +18,7 @@ enum Step {
     /// Ends one of the running actions.
     End {
         which: usize,
-        how: How,
+        work_result: WorkResult,
     },
     Advance,
     Apply,
@@ -41,9 +41,9 @@ impl World {
             Step::Publish { keys } => self.log.extend(keys.map(u64::from)),
             Step::FanOut { events } => self.fan_out(events),
             Step::Begin => self.begin(),
-            Step::End { which, how } if !self.works.is_empty() => {
+            Step::End { which, work_result } if !self.works.is_empty() => {
                 let work = self.works.swap_remove(which % self.works.len());
-                self.end(work, how);
+                self.end(work, work_result);
             }
             Step::End { .. } => {}
             Step::Advance => self.advance(),
@@ -67,12 +67,12 @@ impl World {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let how = prop_oneof![5 => Just(How::Well), 2 => Just(How::Later), 1 => Just(How::Refused), 1 => Just(How::Down)];
+    let work_result = prop_oneof![5 => Just(WorkResult::Success), 2 => Just(WorkResult::Retry), 1 => Just(WorkResult::Rejected), 1 => Just(WorkResult::Down)];
     prop_oneof![
         4 => prop::array::uniform4(0u8..5).prop_map(|keys| Step::Publish { keys }),
         4 => (1u64..8).prop_map(|events| Step::FanOut { events }),
         8 => Just(Step::Begin),
-        12 => (any::<usize>(), how).prop_map(|(which, how)| Step::End { which, how }),
+        12 => (any::<usize>(), work_result).prop_map(|(which, work_result)| Step::End { which, work_result }),
         4 => Just(Step::Advance),
         4 => Just(Step::Apply),
         3 => (1u64..60).prop_map(|millis| Step::Pass { millis }),

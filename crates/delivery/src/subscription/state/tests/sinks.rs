@@ -6,17 +6,17 @@ use super::*;
 
 /// How the sink responds to one key's events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Temper {
-    Takes,
+enum Behavior {
+    Accepts,
     Fails,
     Rejects,
-    /// As a destination that is gone for this key.
+    /// The destination is unavailable for this key.
     Down,
 }
 
 impl World {
     /// Runs until `done` with these per-key behaviors. Returns the number of requests.
-    fn serve(&mut self, tempers: &[Temper], rounds_max: usize, done: impl Fn(&Self) -> bool) -> usize {
+    fn serve(&mut self, behaviors: &[Behavior], rounds_max: usize, done: impl Fn(&Self) -> bool) -> usize {
         let mut requests = 0;
         for _ in 0..rounds_max {
             if done(self) {
@@ -25,19 +25,19 @@ impl World {
             self.fan_out(3);
             self.begin();
             for work in std::mem::take(&mut self.works) {
-                let how = match &work {
+                let work_result = match &work {
                     Work::Attempt(item) => {
                         requests += 1;
-                        match tempers[usize::try_from(item.event.key.0).unwrap()] {
-                            Temper::Takes => How::Well,
-                            Temper::Fails => How::Later,
-                            Temper::Rejects => How::Refused,
-                            Temper::Down => How::Down,
+                        match behaviors[usize::try_from(item.event.key.0).unwrap()] {
+                            Behavior::Accepts => WorkResult::Success,
+                            Behavior::Fails => WorkResult::Retry,
+                            Behavior::Rejects => WorkResult::Rejected,
+                            Behavior::Down => WorkResult::Down,
                         }
                     }
-                    Work::Read(_) | Work::DeadLetter(_) => How::Well,
+                    Work::Read(_) | Work::DeadLetter(_) => WorkResult::Success,
                 };
-                self.end(work, how);
+                self.end(work, work_result);
             }
             self.advance();
             self.apply();
@@ -47,7 +47,7 @@ impl World {
         panic!("not done after {rounds_max} rounds and {requests} requests: {:?}", self.machine.low_water());
     }
 
-    fn patient(keys: Vec<u64>, parked_keys_max: usize) -> Self {
+    fn with_unlimited_attempts(keys: Vec<u64>, parked_keys_max: usize) -> Self {
         let mut world = Self::new(keys, 0);
         let mut options = (*options()).clone();
         options.retry.attempts_max = None;
@@ -58,38 +58,38 @@ impl World {
     }
 }
 
-fn temper() -> impl Strategy<Value = Temper> {
-    prop_oneof![Just(Temper::Takes), Just(Temper::Fails), Just(Temper::Rejects), Just(Temper::Down)]
+fn behavior() -> impl Strategy<Value = Behavior> {
+    prop_oneof![Just(Behavior::Accepts), Just(Behavior::Fails), Just(Behavior::Rejects), Just(Behavior::Down)]
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
     #[test]
     fn keys_that_the_sink_takes_are_delivered_whatever_the_others_do(
-        tempers in prop::collection::vec(temper(), 2..8),
+        behaviors in prop::collection::vec(behavior(), 2..8),
         taken in any::<prop::sample::Index>(),
         events in prop::collection::vec(any::<prop::sample::Index>(), 1..60),
     ) {
-        let mut tempers = tempers;
-        let keys = tempers.len();
-        tempers[taken.index(keys)] = Temper::Takes;
+        let mut behaviors = behaviors;
+        let keys = behaviors.len();
+        behaviors[taken.index(keys)] = Behavior::Accepts;
         let log: Vec<u64> = events.iter().map(|event| event.index(keys) as u64).collect();
-        let mut world = World::patient(log, keys);
+        let mut world = World::with_unlimited_attempts(log, keys);
         let is_taken = |world: &World, offset: u64| {
-            tempers[usize::try_from(world.key(offset).0).unwrap()] == Temper::Takes
+            behaviors[usize::try_from(world.key(offset).0).unwrap()] == Behavior::Accepts
         };
-        world.serve(&tempers, 2_000, |world| {
+        world.serve(&behaviors, 2_000, |world| {
             let mut published = 0..world.log.len() as u64;
             published.all(|offset| !is_taken(world, offset) || world.settled.contains(&offset))
         });
         for offset in 0..world.log.len() as u64 {
             if is_taken(&world, offset) {
-                prop_assert!(world.delivered.contains(&offset), "{offset} is not given up");
+                prop_assert!(world.delivered.contains(&offset), "{offset} is not dead-lettered");
             }
         }
         let counters = world.machine.counters();
-        let given_up = counters.settled.keys().filter(|outcome| **outcome != Outcome::Delivered);
-        prop_assert!(given_up.clone().all(|outcome| *outcome == Outcome::DeadLettered(Reason::Rejected)));
+        let dead_lettered = counters.settled.keys().filter(|outcome| **outcome != Outcome::Delivered);
+        prop_assert!(dead_lettered.clone().all(|outcome| *outcome == Outcome::DeadLettered(Reason::Rejected)));
         // The sink accepts everything from here on.
         world.heal();
         prop_assert_eq!(world.settled.len(), world.log.len());
@@ -99,17 +99,17 @@ proptest! {
 #[test]
 fn permanently_failing_event_does_not_block_a_healthy_sink() {
     // The bad event is the first to meet an outage of all keys.
-    let tempers = [Temper::Down, Temper::Takes, Temper::Takes, Temper::Takes];
-    let mut world = World::patient((0..400).map(|event| event % 4).collect(), 4);
+    let behaviors = [Behavior::Down, Behavior::Accepts, Behavior::Accepts, Behavior::Accepts];
+    let mut world = World::with_unlimited_attempts((0..400).map(|event| event % 4).collect(), 4);
     world.breaker.trip(0, |_| 0);
-    let requests = world.serve(&tempers, 2_000, |world| world.delivered.len() == 300);
+    let requests = world.serve(&behaviors, 2_000, |world| world.delivered.len() == 300);
     assert!(requests < 450, "{requests} requests for 300 events");
 }
 
 #[test]
 fn sink_that_rejects_everything_loses_nothing() {
-    let mut world = World::patient((0..60).map(|event| event % 5).collect(), 5);
-    let rejects = [Temper::Rejects; 5];
+    let mut world = World::with_unlimited_attempts((0..60).map(|event| event % 5).collect(), 5);
+    let rejects = [Behavior::Rejects; 5];
     world.serve(&rejects, 1_001, |world| world.now_ms >= 20_000);
     assert_eq!((world.settled.len(), world.breaker.outage()), (0, Some(Outage::RejectsEverything)));
     world.heal();
@@ -118,22 +118,22 @@ fn sink_that_rejects_everything_loses_nothing() {
 
 #[test]
 fn throttled_batch_stays_a_batch_and_counts_no_attempt() {
-    let abilities = Abilities { batch_events_max: 4, atomic_batch: true, ..SINGLE };
+    let capabilities = Capabilities { batch_events_max: 4, atomic_batch: true, ..SINGLE };
     let mut world = batches::handed_over(&[1, 2, 2, 3]);
-    let why = Failure { class: "test", status: 429, message: String::new(), answer: None };
+    let why = Failure { class: "test", status: 429, message: String::new(), response_body: None };
     for round in 0..5 {
-        let items = world.attempt(abilities);
+        let items = world.attempt(capabilities);
         assert_eq!(items.len(), 4, "round {round}");
         let after = Some(std::time::Duration::from_secs(1));
-        let throttled = vec![Answer::Throttled { after, why: why.clone() }; 4];
+        let throttled = vec![SinkOutcome::Throttled { after, why: why.clone() }; 4];
         batches::finish(&mut world, items, throttled, true);
         assert_eq!(world.tick().wake_at_ms, Some(world.now_ms + 1_000));
-        assert!(world.attempt(abilities).is_empty(), "nothing goes out before the time that the sink named");
+        assert!(world.attempt(capabilities).is_empty(), "nothing is sent before the sink's retry time");
         world.now_ms += 1_000;
         // A probe is one event.
-        let probe = world.attempt(abilities);
+        let probe = world.attempt(capabilities);
         assert_eq!(probe.len(), 1);
-        batches::finish(&mut world, probe, [Answer::Throttled { after, why: why.clone() }], true);
+        batches::finish(&mut world, probe, [SinkOutcome::Throttled { after, why: why.clone() }], true);
         world.now_ms += 1_000;
         world.breaker = CircuitBreaker::new(64);
     }
@@ -142,13 +142,13 @@ fn throttled_batch_stays_a_batch_and_counts_no_attempt() {
 
 #[test]
 fn withheld_batch_is_retried_without_counting_an_attempt() {
-    let abilities = Abilities { batch_events_max: 4, atomic_batch: true, ..SINGLE };
+    let capabilities = Capabilities { batch_events_max: 4, atomic_batch: true, ..SINGLE };
     let mut world = batches::handed_over(&[1, 2, 2, 3]);
     world.breaker.trip(0, |_| 0);
     for (round, events) in [1, 1, 3].into_iter().enumerate() {
-        let items = world.attempt(abilities);
+        let items = world.attempt(capabilities);
         assert_eq!(items.len(), events, "round {round}");
-        let outcome = if round == 1 { Answer::OK } else { Answer::Withheld };
+        let outcome = if round == 1 { SinkOutcome::OK } else { SinkOutcome::Withheld };
         batches::finish(&mut world, items, vec![outcome; events], true);
         assert_eq!(world.breaker.last_failed_probe(), None);
     }
@@ -158,10 +158,10 @@ fn withheld_batch_is_retried_without_counting_an_attempt() {
 #[test]
 fn partly_throttled_batch_keeps_its_deliveries_and_waits_with_the_rest() {
     let mut world = batches::handed_over(&[1, 2, 3, 4]);
-    let items = world.attempt(Abilities { batch_events_max: 4, atomic_batch: false, ..SINGLE });
-    let why = Failure { class: "throttled", status: 0, message: String::new(), answer: None };
-    let throttled = Answer::Throttled { after: None, why };
-    let outcomes = [Answer::OK, throttled.clone(), throttled, Answer::OK];
+    let items = world.attempt(Capabilities { batch_events_max: 4, atomic_batch: false, ..SINGLE });
+    let why = Failure { class: "throttled", status: 0, message: String::new(), response_body: None };
+    let throttled = SinkOutcome::Throttled { after: None, why };
+    let outcomes = [SinkOutcome::OK, throttled.clone(), throttled, SinkOutcome::OK];
     batches::finish(&mut world, items, outcomes, false);
     assert_eq!(world.delivered, [0, 3]);
     assert_eq!(world.breaker.outage(), Some(Outage::Throttled));

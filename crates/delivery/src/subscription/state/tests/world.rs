@@ -3,10 +3,10 @@
 use super::*;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum How {
-    Well,
-    Later,
-    Refused,
+pub(super) enum WorkResult {
+    Success,
+    Retry,
+    Rejected,
     Down,
 }
 
@@ -108,9 +108,9 @@ impl World {
     }
 
     /// Starts an attempt with a permit, if there is an event for it.
-    pub(super) fn attempt(&mut self, abilities: Abilities) -> Vec<AttemptItem> {
+    pub(super) fn attempt(&mut self, capabilities: Capabilities) -> Vec<AttemptItem> {
         let mut items = Vec::new();
-        for action in self.on(SubscriptionEvent::PermitGranted(abilities)).work {
+        for action in self.on(SubscriptionEvent::PermitGranted(capabilities)).work {
             match action {
                 Action::StartAttempt { items: started, probe } => {
                     items = started;
@@ -210,18 +210,18 @@ impl World {
         }
     }
 
-    pub(super) fn end(&mut self, work: Work, how: How) {
-        let why = Failure { class: "test", status: 503, message: String::new(), answer: None };
+    pub(super) fn end(&mut self, work: Work, work_result: WorkResult) {
+        let why = Failure { class: "test", status: 503, message: String::new(), response_body: None };
         match work {
             Work::Attempt(item) => {
                 let offset = item.event.offset.0;
-                let outcome = match how {
-                    How::Well => Answer::OK,
-                    How::Later => Answer::Retry { after: None, why },
-                    How::Refused => Answer::Rejected { why },
-                    How::Down => Answer::SinkDown { after: None, why },
+                let outcome = match work_result {
+                    WorkResult::Success => SinkOutcome::OK,
+                    WorkResult::Retry => SinkOutcome::Retry { after: None, why },
+                    WorkResult::Rejected => SinkOutcome::Rejected { why },
+                    WorkResult::Down => SinkOutcome::SinkDown { after: None, why },
                 };
-                if outcome == Answer::OK {
+                if outcome == SinkOutcome::OK {
                     self.delivered.push(offset);
                     self.delivered_since_crash.insert(offset);
                     assert!(self.settled.insert(offset), "{offset} is settled once");
@@ -230,10 +230,11 @@ impl World {
                 self.on(SubscriptionEvent::AttemptFinished { results, atomic: false });
                 self.breaker.end_attempt(self.probe);
             }
-            Work::DeadLetter(request) => {
-                self.end_dead_letter(request, matches!(how, How::Well | How::Refused))
+            Work::DeadLetter(request) => self
+                .end_dead_letter(request, matches!(work_result, WorkResult::Success | WorkResult::Rejected)),
+            Work::Read(read) => {
+                self.end_read(read, matches!(work_result, WorkResult::Success | WorkResult::Rejected))
             }
-            Work::Read(read) => self.end_read(read, matches!(how, How::Well | How::Refused)),
         }
     }
 
@@ -251,14 +252,14 @@ impl World {
 
     pub(super) fn end_read(&mut self, read: ReadAction, well: bool) {
         // As many events as there is memory for.
-        let room = match self.memory {
+        let capacity = match self.memory {
             Memory::Free => usize::MAX,
             Memory::Taken => usize::from(read.is_needed_by(&self.machine)),
         };
         if well {
             self.on(match self.memory {
                 Memory::Free => SubscriptionEvent::MemoryFreed,
-                Memory::Taken => SubscriptionEvent::MemoryRefused,
+                Memory::Taken => SubscriptionEvent::MemoryDenied,
             });
         }
         let event = match read {
@@ -267,26 +268,26 @@ impl World {
                 let reload = |(index, event): (usize, UnloadedEvent)| {
                     let buffered = self.event(event.offset.0);
                     let left = Reloaded::Left(buffered.summary());
-                    let found = if index < room { Reloaded::Loaded(buffered) } else { left };
+                    let found = if index < capacity { Reloaded::Loaded(buffered) } else { left };
                     ReloadedEvent { offset: event.offset, found }
                 };
                 SubscriptionEvent::EventsReloaded(events.into_iter().enumerate().map(reload).collect())
             }
             ReadAction::Backlog { from, end } => {
-                let end = end.0.min(from.0.saturating_add(room.min(9) as u64));
+                let end = end.0.min(from.0.saturating_add(capacity.min(9) as u64));
                 let events = (from.0..end).map(|offset| self.event(offset)).collect();
                 SubscriptionEvent::BacklogRead { events, end: Offset(end) }
             }
             ReadAction::ScanKeys { keys, end, .. } => {
-                let mut room = room;
+                let mut capacity = capacity;
                 let scanned = |scan: KeyScan| {
                     let KeyScan { key, from, first_only } = scan;
                     let end = end.0.min(from.0 + if first_only { 1 } else { 5 });
                     let events = (from.0..end).map(|offset| self.event(offset));
                     let mut events: Vec<_> = events.filter(|event| event.key == key).collect();
-                    let scanned_to = events.get(room).map_or(Offset(end), |refused| refused.offset);
-                    events.truncate(room);
-                    room -= events.len();
+                    let scanned_to = events.get(capacity).map_or(Offset(end), |denied| denied.offset);
+                    events.truncate(capacity);
+                    capacity -= events.len();
                     ScannedKey { key, events, scanned_to, failed: false }
                 };
                 SubscriptionEvent::KeysScanned(keys.into_iter().map(scanned).collect())
@@ -392,7 +393,7 @@ impl World {
             self.fan_out(3);
             self.begin();
             for work in std::mem::take(&mut self.works) {
-                self.end(work, How::Well);
+                self.end(work, WorkResult::Success);
             }
             self.advance();
             self.apply();

@@ -39,13 +39,13 @@ const RETRY_MAX: Duration = Duration::from_millis(800);
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A handle to the outbound connections to one peer.
-pub(super) struct DialledPeer {
-    link: Arc<DialledLink>,
+pub(super) struct OutboundPeer {
+    link: Arc<OutboundLink>,
     queues: BTreeMap<TrafficClass, Queue>,
     _stop: DropGuard,
 }
 
-struct DialledLink {
+struct OutboundLink {
     breaks: watch::Sender<u64>,
     /// The reason why the peer is currently unreachable, if it is.
     unreachable: Mutex<Option<String>>,
@@ -67,19 +67,19 @@ struct WaitingMessage {
 /// The receiving end of a send queue, shared by successive connections.
 type Waiting = Arc<AsyncMutex<mpsc::Receiver<WaitingMessage>>>;
 
-/// The task that maintains the connections. It holds no strong reference to the [`DialledPeer`].
-struct Dialler {
+/// The task that maintains the connections. It holds no strong reference to the [`OutboundPeer`].
+struct Dialer {
     transport: TcpTransport,
     node: u64,
     address: String,
-    peer: Weak<DialledPeer>,
-    link: Arc<DialledLink>,
+    peer: Weak<OutboundPeer>,
+    link: Arc<OutboundLink>,
     queues: BTreeMap<TrafficClass, Waiting>,
 }
 
-impl DialledPeer {
+impl OutboundPeer {
     pub(super) fn start(transport: TcpTransport, node: u64, address: &str) -> Arc<Self> {
-        let link = Arc::new(DialledLink { breaks: watch::Sender::new(0), unreachable: Mutex::default() });
+        let link = Arc::new(OutboundLink { breaks: watch::Sender::new(0), unreachable: Mutex::default() });
         let (mut queues, mut waiting) = (BTreeMap::new(), BTreeMap::new());
         for class in TrafficClass::ALL {
             let (messages, receiver) = mpsc::channel(QUEUE_MESSAGES_MAX);
@@ -88,13 +88,13 @@ impl DialledPeer {
             waiting.insert(class, Arc::new(AsyncMutex::new(receiver)));
         }
         let stop = CancellationToken::new();
-        let dialled = Arc::new(Self { link: link.clone(), queues, _stop: stop.clone().drop_guard() });
-        let peer = Arc::downgrade(&dialled);
+        let outbound = Arc::new(Self { link: link.clone(), queues, _stop: stop.clone().drop_guard() });
+        let peer = Arc::downgrade(&outbound);
         let address = address.to_owned();
         let (tasks, runtime) = (transport.tasks.clone(), transport.runtime.clone());
-        let dialler = Dialler { transport, node, address, peer, link, queues: waiting };
-        tasks.spawn_on(async move { stop.run_until_cancelled(dialler.run()).await }, &runtime);
-        dialled
+        let dialer = Dialer { transport, node, address, peer, link, queues: waiting };
+        tasks.spawn_on(async move { stop.run_until_cancelled(dialer.run()).await }, &runtime);
+        outbound
     }
 
     pub(super) fn is_reachable(&self) -> bool {
@@ -102,7 +102,7 @@ impl DialledPeer {
     }
 }
 
-impl PeerConnection for DialledPeer {
+impl PeerConnection for OutboundPeer {
     fn send(&self, class: TrafficClass, message: Message) -> BoxFuture<'static, Result<(), PeerError>> {
         if let Some(reason) = self.link.unreachable.lock().clone() {
             return Box::pin(async { Err(PeerError::Unreachable { reason }) });
@@ -127,7 +127,7 @@ async fn reserve_capacity(bytes: &Arc<Semaphore>, body: &Payload) -> OwnedSemaph
     bytes.clone().acquire_many_owned(wanted).await.expect("never closed")
 }
 
-impl Dialler {
+impl Dialer {
     async fn run(self) {
         let mut retry = RETRY_MIN;
         // A group can keep the handle to its former leader until it contacts another replica, so check for replacement
@@ -170,13 +170,13 @@ impl Dialler {
 
     /// Opens one socket per traffic class. Fails if any of them fails.
     async fn connect(&self) -> Result<Vec<(TrafficClass, PeerSocket)>, HandshakeError> {
-        let dialled = TrafficClass::ALL.map(|class| async move {
+        let outbound = TrafficClass::ALL.map(|class| async move {
             let mut socket = socket::connect(&self.address, self.transport.tls.as_ref()).await?;
             self.transport.handshake.dial(&mut socket, self.node, class).await?;
             Ok((class, socket))
         });
         let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response");
-        timeout(CONNECT_TIMEOUT, try_join_all(dialled)).await.map_err(|_| timed_out())?
+        timeout(CONNECT_TIMEOUT, try_join_all(outbound)).await.map_err(|_| timed_out())?
     }
 
     /// Sends and receives messages until one of the sockets fails.
@@ -223,7 +223,7 @@ impl Dialler {
 async fn write_queued(
     mut to: impl AsyncWrite + Unpin,
     waiting: &Waiting,
-    link: &DialledLink,
+    link: &OutboundLink,
 ) -> io::Result<()> {
     let mut waiting = waiting.lock().await;
     while let Some(first) = waiting.recv().await {
@@ -242,7 +242,7 @@ async fn write_queued(
 async fn read_responses(
     mut from: impl AsyncRead + Unpin,
     class: TrafficClass,
-    peer: &Weak<DialledPeer>,
+    peer: &Weak<OutboundPeer>,
     inbox: &OnceLock<Inbox>,
 ) -> io::Result<()> {
     while let Some(message) = frame::read(&mut from).await? {

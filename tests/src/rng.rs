@@ -8,9 +8,9 @@ const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 /// A generator that tasks can share. The order in which they draw depends on scheduling, so a seed reproduces the test
 /// plan and the probabilities, but not the exact run.
 #[derive(Debug)]
-pub struct Dice(AtomicU64);
+pub struct SharedRng(AtomicU64);
 
-impl Dice {
+impl SharedRng {
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(AtomicU64::new(seed))
@@ -25,7 +25,7 @@ impl Dice {
     }
 
     /// Returns `true` with a probability of `percent` percent.
-    pub fn happens(&self, percent: u64) -> bool {
+    pub fn chance(&self, percent: u64) -> bool {
         self.below(100) < percent
     }
 }

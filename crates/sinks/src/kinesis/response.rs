@@ -10,12 +10,12 @@ use aws_sdk_kinesis::{
 
 use crate::{
     Failure, Outcome,
-    egress::{AnswerText, DialError},
+    egress::{BodyVisibility, DialError},
     failure::root_cause,
 };
 
 /// Returns one outcome for each of `count` records, in order.
-pub(super) fn by_record(output: &PutRecordsOutput, count: usize, text: AnswerText) -> Vec<Outcome> {
+pub(super) fn by_record(output: &PutRecordsOutput, count: usize, text: BodyVisibility) -> Vec<Outcome> {
     let results = output.records();
     if results.len() != count {
         let message = format!("Kinesis returned results for {} of {count} records", results.len());
@@ -24,9 +24,9 @@ pub(super) fn by_record(output: &PutRecordsOutput, count: usize, text: AnswerTex
     results.iter().map(|result| record_outcome(result, text)).collect()
 }
 
-fn record_outcome(result: &PutRecordsResultEntry, text: AnswerText) -> Outcome {
+fn record_outcome(result: &PutRecordsResultEntry, text: BodyVisibility) -> Outcome {
     let Some(code) = result.error_code() else { return Outcome::OK };
-    let message = said(code, result.error_message(), text);
+    let message = error_message(code, result.error_message(), text);
     match code {
         "ProvisionedThroughputExceededException" => throttled(Failure::new(Failure::THROTTLED, &message)),
         _ => retry(Failure::new(Failure::SERVICE, &message)),
@@ -34,25 +34,25 @@ fn record_outcome(result: &PutRecordsResultEntry, text: AnswerText) -> Outcome {
 }
 
 /// Returns the service's error code and message if they may be shown, and a generic message otherwise.
-fn said(code: &str, message: Option<&str>, text: AnswerText) -> String {
+fn error_message(code: &str, message: Option<&str>, text: BodyVisibility) -> String {
     match text {
-        AnswerText::Shown => format!("{code}: {}", message.unwrap_or("no message")),
-        AnswerText::Hidden => "the endpoint returned an error".to_owned(),
+        BodyVisibility::Shown => format!("{code}: {}", message.unwrap_or("no message")),
+        BodyVisibility::Hidden => "the endpoint returned an error".to_owned(),
     }
 }
 
 /// Returns the outcome for all `count` records of a request that failed as a whole.
 ///
 /// A validation error does not identify the invalid record, so a record is blamed only if it was the only one.
-pub(super) fn for_all(error: &SdkError<PutRecordsError>, count: usize, text: AnswerText) -> Outcome {
-    let answered = match error {
-        SdkError::ServiceError(answered) => answered,
+pub(super) fn for_all(error: &SdkError<PutRecordsError>, count: usize, text: BodyVisibility) -> Outcome {
+    let service_error = match error {
+        SdkError::ServiceError(service_error) => service_error,
         SdkError::TimeoutError(_) => return retry(Failure::new(Failure::TIMEOUT, "the request timed out")),
-        _ => return Outcome::SinkDown { after: None, why: no_answer(error) },
+        _ => return Outcome::SinkDown { after: None, why: transport_failure(error) },
     };
-    let (status, error) = (answered.raw().status().as_u16(), answered.err());
+    let (status, error) = (service_error.raw().status().as_u16(), service_error.err());
     let code = error.code().unwrap_or("error without a code");
-    let message = said(code, error.message(), text);
+    let message = error_message(code, error.message(), text);
     let why = |class| Failure::new(class, &message).with_status(status);
     match code {
         "ProvisionedThroughputExceededException"
@@ -84,7 +84,7 @@ fn retry(why: Failure) -> Outcome {
 }
 
 /// Describes a failure that occurred before a response arrived, without revealing resolved addresses to the tenant.
-fn no_answer(error: &SdkError<PutRecordsError>) -> Failure {
+fn transport_failure(error: &SdkError<PutRecordsError>) -> Failure {
     if let Some(dial) = dial_error(error) {
         return match dial {
             DialError::Forbidden => Failure::new(Failure::ADDRESS_FORBIDDEN, &dial.to_string()),

@@ -6,7 +6,7 @@ use fanfare_activity::DeliveryRoute;
 use fanfare_catalog::AccountView;
 use fanfare_model::{Event, Subscription};
 use fanfare_partition::{LeaderLease, Partition, StartRedrive};
-use fanfare_sinks::{Abilities, Delivery, Outcome};
+use fanfare_sinks::{Capabilities, Delivery, Outcome};
 use tokio::{
     sync::Mutex,
     time::{Instant, sleep, sleep_until},
@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     attempt::{Attempt, Origin, OutageChange, size_violation},
     context::DeliveryContext,
-    dead_letters::StoredLetter,
+    dead_letters::StoredDeadLetter,
     filter::{Filter, FilterRecord},
     judgement::{Allowed, AttemptTicket, History, KeySource, Pause, Verdict, judge_and_record},
     sink_permit::SinkPermit,
@@ -29,7 +29,7 @@ const DEFAULT_ATTEMPTS_MAX: u32 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The result of redriving one dead letter.
-pub(super) enum LetterFate {
+pub(super) enum SendResult {
     Delivered,
     /// The dead letter stays in the list, for the given reason.
     Stays(String),
@@ -38,7 +38,7 @@ pub(super) enum LetterFate {
 }
 
 /// Sends the dead letters of one redrive.
-pub(super) struct LetterSender<'a> {
+pub(super) struct DeadLetterSender<'a> {
     pub(super) context: &'a DeliveryContext,
     pub(super) redrive: &'a StartRedrive,
     /// The dead-letter partition.
@@ -54,7 +54,7 @@ struct Target {
     account: Arc<AccountView>,
     subscription: Arc<Subscription>,
     sink: Arc<OpenSink>,
-    abilities: Abilities,
+    capabilities: Capabilities,
 }
 
 /// The failed attempts of one dead letter.
@@ -65,8 +65,8 @@ struct Failures {
     at_deliveries: Option<u64>,
 }
 
-impl LetterSender<'_> {
-    pub(super) async fn send(&self, stored: &StoredLetter) -> LetterFate {
+impl DeadLetterSender<'_> {
+    pub(super) async fn send(&self, stored: &StoredDeadLetter) -> SendResult {
         let mut failures = Failures::default();
         while !self.stop.is_cancelled() {
             let Some(target) = self.target() else {
@@ -75,7 +75,7 @@ impl LetterSender<'_> {
             };
             let event = match self.prepare(stored, &target) {
                 Ok(event) => event,
-                Err(why) => return LetterFate::Stays(why),
+                Err(why) => return SendResult::Stays(why),
             };
             let sink = &target.sink;
             let Some(Some((permit, ticket))) = self.stop.run_until_cancelled(self.admit(sink)).await else {
@@ -101,7 +101,7 @@ impl LetterSender<'_> {
                 ControlFlow::Continue(delay) => self.stop.run_until_cancelled(sleep(delay)).await,
             };
         }
-        LetterFate::Unsettled
+        SendResult::Unsettled
     }
 
     /// Returns where to send dead letters, or `None` while nothing may be sent.
@@ -113,8 +113,8 @@ impl LetterSender<'_> {
             return None;
         }
         let sink = self.context.sinks.get(account.sinks.get(&subscription.sink)?);
-        let abilities = sink.sink.as_ref().ok()?.abilities();
-        Some(Target { account, subscription, sink, abilities })
+        let capabilities = sink.sink.as_ref().ok()?.capabilities();
+        Some(Target { account, subscription, sink, capabilities })
     }
 
     /// Returns false if the redrive was stopped, the subscription paused or the sink changed since `sink` was looked up.
@@ -123,9 +123,9 @@ impl LetterSender<'_> {
     }
 
     /// Checks the event against the sink's size limit and the subscription's current schema pin.
-    fn prepare(&self, stored: &StoredLetter, target: &Target) -> Result<Delivery, String> {
-        let (letter, subscription) = (&stored.letter, &target.subscription);
-        if let Some(why) = size_violation(&letter.event, target.abilities) {
+    fn prepare(&self, stored: &StoredDeadLetter, target: &Target) -> Result<Delivery, String> {
+        let (dead_letter, subscription) = (&stored.dead_letter, &target.subscription);
+        if let Some(why) = size_violation(&dead_letter.event, target.capabilities) {
             return Err(why);
         }
         let filter = Filter::new(
@@ -134,14 +134,14 @@ impl LetterSender<'_> {
             &target.account,
             &self.context.schemas,
         );
-        let pin = filter.match_type(Event::type_of(&letter.event).unwrap_or_default()).flatten();
+        let pin = filter.match_type(Event::type_of(&dead_letter.event).unwrap_or_default()).flatten();
         Ok(Delivery {
-            bytes: letter.event.clone(),
-            offset: letter.offset,
-            partition: letter.partition,
+            bytes: dead_letter.event.clone(),
+            offset: dead_letter.offset,
+            partition: dead_letter.partition,
             key: stored.key,
-            append_time: letter.append_time,
-            dataschema: pin.map_or(Ok(None), |pin| pin.check(&letter.event, letter.append_time))?,
+            append_time: dead_letter.append_time,
+            dataschema: pin.map_or(Ok(None), |pin| pin.check(&dead_letter.event, dead_letter.append_time))?,
         })
     }
 
@@ -173,16 +173,16 @@ impl LetterSender<'_> {
     /// Records an outcome in the sink's circuit breaker. Returns the final result, or the delay before the next attempt.
     fn record(
         &self,
-        stored: &StoredLetter,
+        stored: &StoredDeadLetter,
         sink: &OpenSink,
         outcome: &Outcome,
         failures: &mut Failures,
-    ) -> ControlFlow<LetterFate, Duration> {
+    ) -> ControlFlow<SendResult, Duration> {
         let cause = outcome.failure().map(ToString::to_string).unwrap_or_default();
         match outcome {
             Outcome::Withheld => return ControlFlow::Continue(POLL_INTERVAL),
             // The event has failed before, so another rejection is no evidence that the sink is down.
-            Outcome::Rejected { .. } => return ControlFlow::Break(LetterFate::Stays(cause)),
+            Outcome::Rejected { .. } => return ControlFlow::Break(SendResult::Stays(cause)),
             _ => {}
         }
         let (subscription, retry, now_ms) = (self.redrive.subscription, &sink.retry, self.context.now_ms());
@@ -203,13 +203,13 @@ impl LetterSender<'_> {
         };
         failures.at_deliveries = Some(history.deliveries);
         let next = match judge_and_record(&history, outcome, retry, random, &mut breaker) {
-            Verdict::Deliver => ControlFlow::Break(LetterFate::Delivered),
+            Verdict::Deliver => ControlFlow::Break(SendResult::Delivered),
             Verdict::Retry { after, suspect } => {
                 failures.attempts += 1;
                 let attempts_max = retry.attempts_max.or_else(|| (!suspect).then_some(DEFAULT_ATTEMPTS_MAX));
                 match pause(after).retry_delay_ms(&breaker, failures.attempts, attempts_max, suspect) {
                     Some(delay_ms) => ControlFlow::Continue(Duration::from_millis(delay_ms)),
-                    None => ControlFlow::Break(LetterFate::Stays(cause.clone())),
+                    None => ControlFlow::Break(SendResult::Stays(cause.clone())),
                 }
             }
             Verdict::Throttle { after } => {

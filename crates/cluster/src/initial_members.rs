@@ -90,7 +90,7 @@ pub enum BootstrapState {
     /// The node has an identity but has not confirmed that all initial members have one.
     Member(Identity),
     /// All initial members have joined, so the node may have opened its Raft groups.
-    Founded(Identity),
+    Bootstrapped(Identity),
 }
 
 #[cfg(test)]
@@ -99,21 +99,22 @@ mod tests {
 
     #[test]
     fn initial_member_ids_do_not_depend_on_list_order() {
-        let founders = |own, list: &[&str]| {
+        let initial_members = |own, list: &[&str]| {
             InitialMembers::new(own, &list.iter().map(ToString::to_string).collect::<Vec<_>>())
         };
-        let (one, other) = (founders("b:1", &["c:1", "a:1", "b:1"]), founders("c:1", &["a:1", "b:1", "c:1"]));
+        let (one, other) =
+            (initial_members("b:1", &["c:1", "a:1", "b:1"]), initial_members("c:1", &["a:1", "b:1", "c:1"]));
         let (one, other) = (one.unwrap(), other.unwrap());
         assert_eq!((one.number(), other.number()), (Some(2), Some(3)));
         assert_eq!((one.members(), one.text()), (other.members(), other.text()));
         assert_eq!(one.others().collect::<Vec<_>>(), [(1, "a:1"), (3, "c:1")]);
-        let elsewhere = founders("d:1", &["a:1", "b:1", "c:1"]).unwrap();
+        let elsewhere = initial_members("d:1", &["a:1", "b:1", "c:1"]).unwrap();
         assert_eq!((elsewhere.number(), elsewhere.others().count()), (None, 3));
         for (own, list, expected) in
             [("a", &["a", "b"][..], "lists 2 nodes"), ("a", &["a", "b", "b"], "lists b twice")]
         {
-            let refused = founders(own, list).unwrap_err().to_string();
-            assert!(refused.contains(expected), "{refused}");
+            let rejected = initial_members(own, list).unwrap_err().to_string();
+            assert!(rejected.contains(expected), "{rejected}");
         }
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use super::pool::RequestError;
 use crate::{
     Failure, Outcome,
-    egress::{AnswerText, DialError, tls_problem},
+    egress::{BodyVisibility, DialError, tls_problem},
 };
 
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
@@ -33,7 +33,7 @@ pub(super) enum BodyEnd {
 /// body if `text` allows it. `now` is in Unix seconds.
 pub(super) async fn read(
     response: Response<Incoming>,
-    text: AnswerText,
+    text: BodyVisibility,
     deadline: Instant,
     now: i64,
 ) -> (Outcome, BodyEnd) {
@@ -42,7 +42,7 @@ pub(super) async fn read(
     let deadline = deadline.min(Instant::now() + BODY_TIME_MAX);
     let body_end =
         timeout_at(deadline, read_to_end(&mut body, &mut excerpt)).await.unwrap_or(BodyEnd::NotReached);
-    if text == AnswerText::Hidden {
+    if text == BodyVisibility::Hidden {
         excerpt.clear();
     }
     (outcome(head.status, retry_after(&head.headers, now), &excerpt), body_end)
@@ -60,7 +60,7 @@ impl From<RequestError> for Outcome {
             RequestError::Lost(error) if error.is_parse() || error.is_parse_too_large() => {
                 down(Failure::new(Failure::PROTOCOL, &format!("the response is not valid HTTP: {error}")))
             }
-            RequestError::Lost(error) if let Some(problem) = refused_handshake(&error) => {
+            RequestError::Lost(error) if let Some(problem) = handshake_failure(&error) => {
                 down(Failure::new(Failure::TLS, &problem))
             }
             RequestError::Lost(error) => retry(Failure::new(
@@ -73,7 +73,7 @@ impl From<RequestError> for Outcome {
 
 /// Detects a rejected client certificate. With TLS 1.3, the rejection arrives after the handshake, instead of a
 /// response.
-fn refused_handshake(error: &hyper::Error) -> Option<String> {
+fn handshake_failure(error: &hyper::Error) -> Option<String> {
     error.source()?.downcast_ref::<io::Error>().and_then(tls_problem)
 }
 
@@ -117,7 +117,7 @@ fn outcome(status: StatusCode, after: Option<Duration>, excerpt: &[u8]) -> Outco
         message.push_str(": ");
         message.push_str(&String::from_utf8_lossy(excerpt));
     }
-    let why = Failure::new(class, &message).with_status(status.as_u16()).with_answer(excerpt);
+    let why = Failure::new(class, &message).with_status(status.as_u16()).with_response_body(excerpt);
     match status.as_u16() {
         429 => Outcome::Throttled { after, why },
         503 if after.is_some() => Outcome::Throttled { after, why },
@@ -189,8 +189,8 @@ mod tests {
     #[test]
     fn unavailable_with_retry_after_counts_as_throttling() {
         let after = Some(Duration::from_secs(3));
-        let answer = outcome(StatusCode::SERVICE_UNAVAILABLE, after, b"");
-        assert!(matches!(answer, Outcome::Throttled { after: Some(named), .. } if Some(named) == after));
+        let result = outcome(StatusCode::SERVICE_UNAVAILABLE, after, b"");
+        assert!(matches!(result, Outcome::Throttled { after: Some(named), .. } if Some(named) == after));
         assert!(matches!(outcome(StatusCode::BAD_GATEWAY, after, b""), Outcome::Retry { .. }));
     }
 

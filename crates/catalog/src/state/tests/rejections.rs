@@ -3,7 +3,7 @@
 use super::*;
 
 /// Summarizes an error as its kind and the name or field that it refers to.
-fn refusal(error: &ChangeError) -> String {
+fn rejection(error: &ChangeError) -> String {
     match error {
         ChangeError::NotFound { kind, name } => format!("not found: {kind} {name}"),
         ChangeError::Exists { kind, name } => format!("exists: {kind} {name}"),
@@ -15,34 +15,34 @@ fn refusal(error: &ChangeError) -> String {
         ChangeError::Limit { kind, limit } => format!("limit: {limit} {}", kind.plural()),
         ChangeError::RequestReused { id } => format!("request {id} reused"),
         ChangeError::LastUndrained { broker } => format!("last undrained: {broker}"),
-        ChangeError::Unavailable | ChangeError::Unknown => "not a refusal".to_owned(),
+        ChangeError::Unavailable | ChangeError::Unknown => "not a rejection".to_owned(),
     }
 }
 
 fn check(cases: Vec<(Change, &str)>) {
     for (change, expected) in cases {
-        let mut replica = Replica::furnished();
+        let mut replica = Replica::populated();
         let before = replica.state.clone();
-        let asked = format!("{change:?}");
+        let description = format!("{change:?}");
         let dry_run = replica.state.dry_run(&Command::new(Timestamp(1), change.clone())).unwrap_err();
-        let error = replica.apply(change).expect_err(&asked);
-        assert_eq!(refusal(&error), expected, "{asked} returned {error}");
-        assert_eq!(dry_run, error, "{asked}");
-        assert_eq!(replica.state.view, before.view, "{asked} was rejected but changed the state");
+        let error = replica.apply(change).expect_err(&description);
+        assert_eq!(rejection(&error), expected, "{description} returned {error}");
+        assert_eq!(dry_run, error, "{description}");
+        assert_eq!(replica.state.view, before.view, "{description} was rejected but changed the state");
         assert_eq!(replica.state.applied_index(), before.applied_index() + 1);
     }
 }
 
-fn nobody() -> AccountId {
+fn unknown_account() -> AccountId {
     AccountId::from_bytes([0xEE; 16])
 }
 
 #[test]
 fn accounts_and_keys() {
-    let named = |name: &str| Change::CreateAccount(account(nobody(), name));
-    let without_partitions = NewAccount { partitions: 0, ..account(nobody(), "zero") };
+    let named = |name: &str| Change::CreateAccount(account(unknown_account(), name));
+    let without_partitions = NewAccount { partitions: 0, ..account(unknown_account(), "zero") };
     let long = KeyRecord { description: "x".repeat(1025), ..key_record(1) };
-    let missing = format!("not found: account {}", nobody());
+    let missing = format!("not found: account {}", unknown_account());
     check(vec![
         (named("acme"), "exists: account acme"),
         (Change::CreateAccount(account(ACCOUNT, "other")), "exists: account other"),
@@ -51,10 +51,10 @@ fn accounts_and_keys() {
         (named("ac\nme"), "invalid: account.name"),
         (named(&"x".repeat(129)), "invalid: account.name"),
         (Change::CreateAccount(without_partitions), "invalid: account"),
-        (Change::CreateKey { account: nobody(), key: key_record(1) }, &missing),
+        (Change::CreateKey { account: unknown_account(), key: key_record(1) }, &missing),
         (Change::CreateKey { account: ACCOUNT, key: long }, "invalid: api_key.description"),
     ]);
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     replica.apply(Change::CreateKey { account: ACCOUNT, key: key_record(1) }).unwrap();
     let again = replica.apply(Change::CreateKey { account: ACCOUNT, key: key_record(1) });
     assert!(matches!(again, Err(ChangeError::Exists { kind: ObjectKind::ApiKey, .. })), "{again:?}");
@@ -89,7 +89,7 @@ fn event_types() {
         (Change::DeleteEventType { account: ACCOUNT, name: "absent".into() }, "not found: event type absent"),
         (Change::DeleteEventType { account: ACCOUNT, name: "order.paid".into() }, &deleted),
     ]);
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     replica.apply(event_type(&"x".repeat(255), None)).unwrap();
     replica.apply(event_type("aZ0._-/:", None)).unwrap();
     replica.apply(Change::DeleteEventType { account: ACCOUNT, name: "order.sent".into() }).unwrap();
@@ -124,7 +124,7 @@ fn schemas() {
             "in use: schema Order by event type order.paid",
         ),
     ]);
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     replica.apply(update("Order", "orders".to_owned(), Some(3))).unwrap();
     assert_eq!(replica.account().schemas["Order"].latest_version(), 2, "an update keeps every version");
 }
@@ -193,19 +193,19 @@ fn subscriptions() {
 #[test]
 fn restricted_and_discontinued_types_reject_new_subscriptions() {
     for taken in [EventTypeStatus::Restricted, EventTypeStatus::Discontinued] {
-        let mut replica = Replica::furnished();
+        let mut replica = Replica::populated();
         replica.apply(status("order.sent", None, taken)).unwrap();
         let error = replica.apply(subscribe(0xD, spec(&[("order.sent", None)]))).unwrap_err();
-        assert_eq!(refusal(&error), "invalid: subscription.selectors[0].type", "{taken:?}");
+        assert_eq!(rejection(&error), "invalid: subscription.selectors[0].type", "{taken:?}");
     }
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     replica.apply(status("order.sent", None, EventTypeStatus::Deprecated)).unwrap();
     replica.apply(subscribe(0xD, spec(&[("order.sent", None)]))).unwrap();
 }
 
 #[test]
 fn error_message_includes_a_remedy() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let error = replica.apply(subscribe(0xD, spec(&[("order.paid", Some(9))]))).unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -223,7 +223,7 @@ fn limits_hold_for_every_kind_of_object() {
         schemas_max: 1,
         ..AccountLimits::default()
     };
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     replica.apply(Change::SetLimits(one)).unwrap();
     for (change, expected) in [
         (sink(SinkId::from_bytes([0xD; 16]), kinesis("arn")), "limit: 1 sinks"),
@@ -231,7 +231,7 @@ fn limits_hold_for_every_kind_of_object() {
         (event_type("third", None), "limit: 2 event types"),
         (schema("Second"), "limit: 1 schemas"),
     ] {
-        assert_eq!(refusal(&replica.apply(change).unwrap_err()), expected);
+        assert_eq!(rejection(&replica.apply(change).unwrap_err()), expected);
     }
     let version = || Change::CreateSchemaVersion {
         account: ACCOUNT,
@@ -241,20 +241,20 @@ fn limits_hold_for_every_kind_of_object() {
     for _ in 2..100 {
         replica.apply(version()).unwrap();
     }
-    assert_eq!(refusal(&replica.apply(version()).unwrap_err()), "limit: 100 versions of a schema");
+    assert_eq!(rejection(&replica.apply(version()).unwrap_err()), "limit: 100 versions of a schema");
     for number in 0..100 {
         replica.apply(Change::CreateKey { account: ACCOUNT, key: key_record(number) }).unwrap();
     }
     let key = key_record(100);
     assert_eq!(
-        refusal(&replica.apply(Change::CreateKey { account: ACCOUNT, key }).unwrap_err()),
+        rejection(&replica.apply(Change::CreateKey { account: ACCOUNT, key }).unwrap_err()),
         "limit: 100 keys"
     );
 }
 
 #[test]
 fn an_account_may_have_limits_of_its_own() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     let none = AccountLimits { sinks_max: 1, event_types_max: 0, ..AccountLimits::default() };
     replica.apply(Change::SetLimits(none)).unwrap();
     let own = OwnLimits { sinks_max: Some(2), ..OwnLimits::default() };
@@ -262,23 +262,27 @@ fn an_account_may_have_limits_of_its_own() {
     replica.apply(set(own)).unwrap();
     let another = |id: u8| sink(SinkId::from_bytes([id; 16]), kinesis("arn"));
     replica.apply(another(0xD)).unwrap();
-    assert_eq!(refusal(&replica.apply(another(0xE)).unwrap_err()), "limit: 2 sinks");
-    assert_eq!(refusal(&replica.apply(event_type("third", None)).unwrap_err()), "limit: 0 event types");
-    assert_eq!(State::decode(&replica.state.encode()).as_ref(), Ok(&replica.state), "they outlive a restart");
+    assert_eq!(rejection(&replica.apply(another(0xE)).unwrap_err()), "limit: 2 sinks");
+    assert_eq!(rejection(&replica.apply(event_type("third", None)).unwrap_err()), "limit: 0 event types");
+    assert_eq!(
+        State::decode(&replica.state.encode()).as_ref(),
+        Ok(&replica.state),
+        "the limits survive a restart"
+    );
 
     replica.apply(set(OwnLimits::default())).unwrap();
-    assert_eq!(refusal(&replica.apply(another(0xE)).unwrap_err()), "limit: 1 sinks");
+    assert_eq!(rejection(&replica.apply(another(0xE)).unwrap_err()), "limit: 1 sinks");
     let revision = replica.state.view.revision;
     replica.apply(set(OwnLimits::default())).unwrap();
     assert_eq!(replica.state.view.revision, revision, "nothing has changed");
-    let stranger =
+    let foreign =
         Change::Cluster(ClusterChange::OwnLimits { account: AccountId::from_bytes([9; 16]), limits: own });
-    assert!(matches!(replica.apply(stranger), Err(ChangeError::NotFound { .. })));
+    assert!(matches!(replica.apply(foreign), Err(ChangeError::NotFound { .. })));
 }
 
 #[test]
 fn total_schema_size_is_limited_per_account() {
-    let mut replica = Replica::furnished();
+    let mut replica = Replica::populated();
     // Order already has two versions, of 17 and 2 bytes.
     let limits = AccountLimits { schema_documents_bytes_max: 21, ..AccountLimits::default() };
     replica.apply(Change::SetLimits(limits)).unwrap();
@@ -287,9 +291,9 @@ fn total_schema_size_is_limited_per_account() {
         Change::CreateSchemaVersion { account: ACCOUNT, id, document }
     };
     let over = "limit: 21 bytes of schema documents";
-    assert_eq!(refusal(&replica.apply(version("[1]")).unwrap_err()), over);
+    assert_eq!(rejection(&replica.apply(version("[1]")).unwrap_err()), over);
     replica.apply(version("{}")).unwrap();
-    assert_eq!(refusal(&replica.apply(schema("Second")).unwrap_err()), over);
+    assert_eq!(rejection(&replica.apply(schema("Second")).unwrap_err()), over);
     let restored = State::decode(&replica.state.encode()).unwrap();
     assert_eq!(restored.view.cluster.limits, limits);
 }

@@ -14,19 +14,19 @@ const RESENT_AFTER: Duration = Duration::from_millis(20);
 /// For each event, the number of calls that may have stored it: in flight, acknowledged, abandoned or with an unknown
 /// outcome.
 #[derive(Default)]
-pub(crate) struct Refusals {
-    unrefused: BTreeMap<EventName, u32>,
+pub(crate) struct Rejections {
+    unrejected: BTreeMap<EventName, u32>,
 }
 
-impl Refusals {
+impl Rejections {
     pub(crate) fn send(&mut self, name: EventName) {
-        *self.unrefused.entry(name).or_default() += 1;
+        *self.unrejected.entry(name).or_default() += 1;
     }
 
-    pub(crate) fn refuse(&mut self, name: EventName, refusal: &Rejection) {
-        if is_certain(refusal) {
+    pub(crate) fn reject(&mut self, name: EventName, rejection: &Rejection) {
+        if is_definite(rejection) {
             *self
-                .unrefused
+                .unrejected
                 .get_mut(&name)
                 .expect("the call should have been recorded before its response") -= 1;
         }
@@ -48,12 +48,12 @@ impl Refusals {
     }
 
     fn calls(&self, name: EventName) -> u32 {
-        self.unrefused.get(&name).copied().unwrap_or_default()
+        self.unrejected.get(&name).copied().unwrap_or_default()
     }
 }
 
-pub(crate) fn is_certain(refusal: &Rejection) -> bool {
-    !matches!(refusal, Rejection::Append(AppendError::Unknown { .. }))
+pub(crate) fn is_definite(rejection: &Rejection) -> bool {
+    !matches!(rejection, Rejection::Append(AppendError::Unknown { .. }))
 }
 
 #[cfg(test)]
@@ -64,15 +64,16 @@ mod tests {
 
     #[test]
     fn event_may_be_stored_after_unknown_outcome_but_not_after_rejection() {
-        let (mut refusals, name) = (Refusals::default(), EventName { account: 0, key: 0, number: 0 });
-        refusals.send(name);
-        refusals.refuse(name, &Rejection::Overloaded);
-        assert!(refusals.check_stored(name).is_err());
-        refusals.send(name);
-        assert!(refusals.check_duplicate(name, Duration::ZERO).is_err());
-        refusals.refuse(name, &Rejection::Append(AppendError::Unknown { partition: PartitionId::events(0) }));
-        refusals.check_stored(name).unwrap();
-        refusals.send(name);
-        refusals.check_duplicate(name, Duration::ZERO).unwrap();
+        let (mut rejections, name) = (Rejections::default(), EventName { account: 0, key: 0, number: 0 });
+        rejections.send(name);
+        rejections.reject(name, &Rejection::Overloaded);
+        assert!(rejections.check_stored(name).is_err());
+        rejections.send(name);
+        assert!(rejections.check_duplicate(name, Duration::ZERO).is_err());
+        rejections
+            .reject(name, &Rejection::Append(AppendError::Unknown { partition: PartitionId::events(0) }));
+        rejections.check_stored(name).unwrap();
+        rejections.send(name);
+        rejections.check_duplicate(name, Duration::ZERO).unwrap();
     }
 }

@@ -1,13 +1,13 @@
 //! Chooses the next bootstrap step for an initial member. Performs no I/O.
 
 use super::BootstrapError;
-use crate::founders::BootstrapState;
+use crate::initial_members::BootstrapState;
 
 /// The state that another initial member reported, or the reason why the request failed.
 #[derive(Clone, Debug)]
 pub(super) struct PeerState {
     pub(super) number: u64,
-    pub(super) standing: Result<BootstrapState, String>,
+    pub(super) state: Result<BootstrapState, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,11 +38,11 @@ pub(super) fn next(
 ) -> Result<BootstrapStep, BootstrapError> {
     let own_cluster = match own {
         BootstrapState::Empty => None,
-        BootstrapState::Member(own) | BootstrapState::Founded(own) => Some(own.cluster),
+        BootstrapState::Member(own) | BootstrapState::Bootstrapped(own) => Some(own.cluster),
     };
     let (mut known, mut unreached, mut empty) = (own_cluster, None, None);
-    for PeerState { number, standing } in others {
-        let theirs = match standing {
+    for PeerState { number, state } in others {
+        let theirs = match state {
             Err(why) => {
                 unreached.get_or_insert(why);
                 continue;
@@ -51,10 +51,10 @@ pub(super) fn next(
                 empty.get_or_insert(*number);
                 continue;
             }
-            Ok(BootstrapState::Founded(_)) if own_cluster.is_none() => {
+            Ok(BootstrapState::Bootstrapped(_)) if own_cluster.is_none() => {
                 return Ok(BootstrapStep::AwaitReplacement);
             }
-            Ok(BootstrapState::Member(theirs) | BootstrapState::Founded(theirs)) => theirs.cluster,
+            Ok(BootstrapState::Member(theirs) | BootstrapState::Bootstrapped(theirs)) => theirs.cluster,
         };
         if *known.get_or_insert(theirs) != theirs {
             return Err(BootstrapError(format!(
@@ -63,11 +63,12 @@ pub(super) fn next(
             )));
         }
     }
-    let is_founded = |response: &PeerState| matches!(response.standing, Ok(BootstrapState::Founded(_)));
+    let is_bootstrapped =
+        |response: &PeerState| matches!(response.state, Ok(BootstrapState::Bootstrapped(_)));
     match own {
         // A peer only finishes bootstrapping after it has seen all members join, including this one.
-        BootstrapState::Member(_) if others.iter().any(is_founded) => Ok(BootstrapStep::Finish),
-        BootstrapState::Founded(_) => Ok(BootstrapStep::Finish),
+        BootstrapState::Member(_) if others.iter().any(is_bootstrapped) => Ok(BootstrapStep::Finish),
+        BootstrapState::Bootstrapped(_) => Ok(BootstrapStep::Finish),
         BootstrapState::Empty | BootstrapState::Member(_) if unreached.is_some() => {
             let why = unreached.cloned().unwrap_or_default();
             Ok(BootstrapStep::Wait { why: format!("waiting for all initial members: {why}") })

@@ -1,4 +1,5 @@
-//! Runs one *life* of a node in its own runtime: from startup until a crash, a shutdown or the end of the simulation.
+//! Runs one *incarnation* of a node in its own runtime: from startup until a crash, a shutdown or the end of the
+//! simulation.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -25,10 +26,10 @@ use crate::{
     disk::SimulatedDisk,
     event::{ACCOUNTS, EventName},
     node::{PARTITIONS, SimulatedParts},
-    plan::LifePlan,
+    plan::IncarnationPlan,
     producer::{PRODUCERS, Producer, ProducerState},
     reader,
-    receiver::{Mood, SimulatedNetwork},
+    receiver::{ReceiverMode, SimulatedNetwork},
     setup::Account,
     world::{End, Machine, Power, World},
 };
@@ -46,95 +47,96 @@ const REDRIVE_CHANCE: u64 = 10;
 /// The probability, in percent, of a final redrive or purge once everything is settled.
 const LAST_REDRIVE_CHANCE: u64 = 50;
 
-/// One life of the node.
-pub(crate) struct Life {
+/// One incarnation of the node.
+pub(crate) struct Incarnation {
     pub(crate) number: u64,
     pub(crate) world: Arc<World>,
     pub(crate) machine: Arc<Machine>,
     /// The API keys of the accounts created so far.
     pub(crate) keys: Arc<Mutex<Vec<NewKey>>>,
-    pub(crate) plan: LifePlan,
-    /// The simulated time at which this life starts, relative to the first startup.
+    pub(crate) plan: IncarnationPlan,
+    /// The simulated time at which this incarnation starts, relative to the first startup.
     pub(crate) started_us: u64,
 }
 
-/// The result of one life.
-pub(crate) struct Lived {
+/// The result of one incarnation.
+pub(crate) struct IncarnationResult {
     pub(crate) end: End,
     pub(crate) elapsed_us: u64,
     /// A sync reported success without persisting anything, and the power failed afterwards.
-    pub(crate) deceived: bool,
+    pub(crate) lost_synced_data: bool,
     /// The node shut down gracefully and no disk operation failed.
     pub(crate) is_orderly: bool,
 }
 
-/// The parts of a running life.
+/// The parts of a running incarnation.
 struct Running {
     world: Arc<World>,
     machine: Arc<Machine>,
     power: Arc<Power>,
     disk: SimulatedDisk,
-    mood: Arc<Mutex<Mood>>,
+    receiver_mode: Arc<Mutex<ReceiverMode>>,
     simulation: Simulation,
     tasks: TaskTracker,
-    plan: LifePlan,
+    plan: IncarnationPlan,
 }
 
-impl Life {
-    /// Runs the life to its end and passes the disk to the next one.
-    pub(crate) fn run(self) -> Lived {
+impl Incarnation {
+    /// Runs the incarnation to its end and passes the disk to the next one.
+    pub(crate) fn run(self) -> IncarnationResult {
         let seed = self.world.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(self.number);
         let runtime = runtime(seed);
         let power = Arc::new(Power::default());
         let disk = SimulatedDisk::new(self.world.clone(), self.machine.clone(), power.clone());
         fanfare_raft::seed_elections(seed);
         let world = self.world.clone();
-        let (lies, was_deceived) = (self.plan.lies(), self.plan.deceived);
-        let living = AssertUnwindSafe(async {
+        let (lies, had_lost_synced_data) = (self.plan.lies(), self.plan.lost_synced_data);
+        let execution = AssertUnwindSafe(async {
             let began = Instant::now();
             let ticking = tick(&world, self.started_us);
             let end = tokio::select! {
                 biased;
                 end = power.off() => end,
-                end = Box::pin(self.live(seed, power.clone(), disk.clone())) => end,
+                end = Box::pin(self.execute(seed, power.clone(), disk.clone())) => end,
                 () = ticking => unreachable!("the ticker never finishes"),
             };
-            let elapsed_us = u64::try_from(began.elapsed().as_micros()).expect("a short life");
-            Lived { end, elapsed_us, deceived: false, is_orderly: false }
+            let elapsed_us = u64::try_from(began.elapsed().as_micros()).expect("a short incarnation");
+            IncarnationResult { end, elapsed_us, lost_synced_data: false, is_orderly: false }
         });
         end_at_panic(&world, &power);
         // A panicking task shuts down the runtime, just as the real binary would abort. Panics after the power is off
         // are ignored.
-        let mut lived = catch_unwind(AssertUnwindSafe(|| runtime.block_on(living.0))).unwrap_or_else(|_| {
-            let end = End::Exit("it panicked".to_owned());
-            Lived { end, elapsed_us: 0, deceived: false, is_orderly: false }
-        });
-        lived.is_orderly = lived.end == End::Stop && disk.failures() == 0;
-        if lies && lived.end == End::PowerLoss && !disk.memory().has_fault() {
+        let mut result =
+            catch_unwind(AssertUnwindSafe(|| runtime.block_on(execution.0))).unwrap_or_else(|_| {
+                let end = End::Exit("it panicked".to_owned());
+                IncarnationResult { end, elapsed_us: 0, lost_synced_data: false, is_orderly: false }
+            });
+        result.is_orderly = result.end == End::Stop && disk.failures() == 0;
+        if lies && result.end == End::PowerLoss && !disk.memory().has_fault() {
             world.count("a sync lied before the power failed");
-            lived.deceived = true;
+            result.lost_synced_data = true;
         }
-        if let End::Exit(reason) = &lived.end
+        if let End::Exit(reason) = &result.end
             && disk.failures() == 0
-            && !was_deceived
+            && !had_lost_synced_data
         {
             world.oracle.lock().violate(format!("the node exited without a disk fault: {reason}"));
         }
-        world.trace.add(format_args!("life ends: {:?}", lived.end));
-        disk.hand_over();
+        world.trace.add(format_args!("incarnation ends: {:?}", result.end));
+        disk.save_to_machine();
         // Nothing is observed from here on. Tasks are dropped wherever they are, as in a real crash.
-        power.cut(lived.end.clone());
+        power.cut(result.end.clone());
         drop(runtime);
-        lived
+        result
     }
 
-    async fn live(self, seed: u64, power: Arc<Power>, disk: SimulatedDisk) -> End {
+    async fn execute(self, seed: u64, power: Arc<Power>, disk: SimulatedDisk) -> End {
         let simulation = Simulation::new(seed);
         let offset_ms = i64::try_from(self.started_us / 1_000).expect("a short simulation");
         simulation.clock().jump_ms(offset_ms);
         let Self { world, machine, keys, plan, .. } = self;
         let running = Running {
-            mood: Arc::new(Mutex::new(plan.first_mood)),
+            receiver_mode: Arc::new(Mutex::new(plan.initial_receiver_mode)),
             tasks: TaskTracker::new(),
             world,
             machine,
@@ -164,7 +166,7 @@ pub(crate) fn end_at_panic(world: &World, power: &Arc<Power>) {
 pub(crate) async fn tick(world: &World, started_us: u64) {
     let began = Instant::now();
     loop {
-        let elapsed_us = u64::try_from(began.elapsed().as_micros()).expect("a short life");
+        let elapsed_us = u64::try_from(began.elapsed().as_micros()).expect("a short incarnation");
         world.trace.set_now(started_us + elapsed_us);
         sleep(Duration::from_millis(1)).await;
     }
@@ -186,7 +188,7 @@ impl Running {
         let started = async {
             let node = self.node_parts().start().await?;
             let accounts = Account::ensure_all(&node, keys).await?;
-            self.world.oracle.lock().know(&accounts);
+            self.world.oracle.lock().register_accounts(&accounts);
             anyhow::Ok((node, accounts))
         };
         let (node, accounts) = match timeout(STARTED_WITHIN, started).await {
@@ -202,13 +204,17 @@ impl Running {
             }
         };
         self.world.trace.add(format_args!("ready"));
-        if self.plan.deceived {
+        if self.plan.lost_synced_data {
             self.read_all(&node, &accounts).await;
             return self.stop(&node).await;
         }
         let node = Arc::new(node);
         self.start_producers(&node, &accounts);
-        self.tasks.spawn(moods(self.world.clone(), self.mood.clone(), self.plan.clone()));
+        self.tasks.spawn(switch_receiver_modes(
+            self.world.clone(),
+            self.receiver_mode.clone(),
+            self.plan.clone(),
+        ));
         self.tasks.spawn(free_disk(self.disk.clone(), self.plan.free_space_after_ms));
         self.tasks.spawn(jump_clock(self.world.clone(), self.simulation.clone(), self.plan.clone()));
         match self.plan.end_after_ms.clone() {
@@ -234,7 +240,7 @@ impl Running {
                 node: 1,
                 world: self.world.clone(),
                 power: self.power.clone(),
-                mood: self.mood.clone(),
+                receiver_mode: self.receiver_mode.clone(),
                 tasks: self.tasks.clone(),
             },
             environment: Environment::simulated(&self.simulation),
@@ -261,13 +267,13 @@ impl Running {
         let until = Instant::now() + time;
         while Instant::now() < until {
             self.read_all(node, accounts).await;
-            if self.world.dice.chance(REDRIVE_CHANCE) {
+            if self.world.rng.chance(REDRIVE_CHANCE) {
                 for account in accounts {
                     self.redrive(node, account).await;
                 }
             }
             let left = until.saturating_duration_since(Instant::now());
-            sleep(left.min(Duration::from_millis(self.world.dice.between(100, 900)))).await;
+            sleep(left.min(Duration::from_millis(self.world.rng.between(100, 900)))).await;
         }
         for account in accounts {
             if let Err(error) = Accounting::new(&self.world, node, account).check_dead_letters().await {
@@ -286,7 +292,7 @@ impl Running {
         for partition in 0..PARTITIONS {
             let Err(error) = self.read_partition(node, accounts, partition).await else { continue };
             self.world.trace.add(format_args!("read {partition} failed: {error:#}"));
-            if self.plan.deceived {
+            if self.plan.lost_synced_data {
                 self.world.count("data loss from a lying sync was reported");
                 continue;
             }
@@ -294,8 +300,8 @@ impl Running {
                 self.world.count("a flipped bit was reported");
                 continue;
             }
-            let refusal = error.downcast_ref::<ReadRejection>();
-            let is_lost = matches!(refusal, Some(ReadRejection::Read(ReadError::DataLoss { .. })));
+            let rejection = error.downcast_ref::<ReadRejection>();
+            let is_lost = matches!(rejection, Some(ReadRejection::Read(ReadError::DataLoss { .. })));
             // Damage to one partition must not cause reads of another to fail.
             if is_lost || self.plan.damaged.is_some() {
                 self.report_failure(format!("{error:#}"));
@@ -318,7 +324,7 @@ impl Running {
         let log_start = handle.positions().borrow().log_start.0;
         self.world.check_trim(partition, log_start);
         // After a lying sync the tail may be missing, but the rest must match what was published and have no gaps.
-        let promised_end = if self.plan.deceived { 0 } else { promised_end };
+        let promised_end = if self.plan.lost_synced_data { 0 } else { promised_end };
         let whole = log_start..promised_end.max(before.high_watermark.0);
         self.world.oracle.lock().read(partition, before.log_start.0, whole, &events);
         Ok(())
@@ -326,7 +332,7 @@ impl Running {
 
     /// Records a failure as a violation, unless a disk fault or power loss can explain it.
     fn report_failure(&self, failure: String) {
-        if self.disk.failures() == 0 && !self.power.is_off() && !self.plan.deceived {
+        if self.disk.failures() == 0 && !self.power.is_off() && !self.plan.lost_synced_data {
             self.world.oracle.lock().violate(format!("without a disk fault: {failure}"));
         }
     }
@@ -364,12 +370,12 @@ impl Running {
             sleep(Duration::from_millis(500.max(2 * self.world.advance_interval_ms))).await;
         }
         self.read_all(node, all_accounts).await;
-        let redrives = self.world.dice.chance(LAST_REDRIVE_CHANCE);
+        let redrives = self.world.rng.chance(LAST_REDRIVE_CHANCE);
         for &account in accounts {
             if redrives {
                 self.redrive(node, account).await;
             }
-            // Also wait for redrives that started in earlier lives.
+            // Also wait for redrives that started in earlier incarnations.
             let checker = Accounting::new(&self.world, node, account);
             while checker.redrives_run().await.unwrap_or_default() && Instant::now() < deadline {
                 sleep(Duration::from_millis(100)).await;
@@ -426,12 +432,16 @@ fn subscriptions<'a>(accounts: &'a [&Account]) -> impl Iterator<Item = (Tenant, 
 }
 
 /// Changes the receiver's behavior at random intervals.
-async fn moods(world: Arc<World>, mood: Arc<Mutex<Mood>>, plan: LifePlan) {
+async fn switch_receiver_modes(
+    world: Arc<World>,
+    receiver_mode: Arc<Mutex<ReceiverMode>>,
+    plan: IncarnationPlan,
+) {
     loop {
-        sleep(Duration::from_millis(world.dice.between(100, 3_000))).await;
-        let next = plan.mood(&world.dice);
+        sleep(Duration::from_millis(world.rng.between(100, 3_000))).await;
+        let next = plan.receiver_mode(&world.rng);
         world.trace.add(format_args!("the receiver is {next:?}"));
-        *mood.lock() = next;
+        *receiver_mode.lock() = next;
     }
 }
 
@@ -442,9 +452,9 @@ async fn free_disk(disk: SimulatedDisk, after_ms: u64) {
 }
 
 /// Applies the planned wall clock jumps at random intervals.
-async fn jump_clock(world: Arc<World>, simulation: Simulation, plan: LifePlan) {
+async fn jump_clock(world: Arc<World>, simulation: Simulation, plan: IncarnationPlan) {
     for jump_ms in plan.clock_jumps_ms {
-        sleep(Duration::from_millis(world.dice.between(100, 3_000))).await;
+        sleep(Duration::from_millis(world.rng.between(100, 3_000))).await;
         world.count("the wall clock jumped");
         world.trace.add(format_args!("the wall clock jumps by {jump_ms} ms"));
         simulation.clock().jump_ms(jump_ms);

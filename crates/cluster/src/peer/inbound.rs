@@ -12,10 +12,9 @@ use tokio::{
 };
 
 use super::{
-    TcpTransport,
-    dialled::BUFFER_BYTES,
-    frame,
+    TcpTransport, frame,
     handshake::{ConnectionPurpose, HandshakeError},
+    outbound::BUFFER_BYTES,
     socket::{self, PeerSocket, SocketHalves},
 };
 
@@ -51,12 +50,12 @@ pub(super) async fn run(socket: TcpStream, address: SocketAddr, transport: &TcpT
     };
     let (socket, node, class) = match timeout(HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok((socket, ConnectionPurpose::Peer { node, class }))) => (socket, node, class),
-        Ok(Ok((_, ConnectionPurpose::Inquiry))) => return,
+        Ok(Ok((_, ConnectionPurpose::StateRequest))) => return,
         Ok(Err(HandshakeError::Io(error))) if error.kind() == io::ErrorKind::PermissionDenied => {
             tracing::warn!(%address, %error, "rejected a connection to the peer port");
             return;
         }
-        Ok(Err(HandshakeError::Refused(reason))) => {
+        Ok(Err(HandshakeError::Rejected(reason))) => {
             tracing::warn!(%address, reason, "rejected a peer");
             return;
         }

@@ -1,13 +1,13 @@
 //! Cluster bootstrap. The initial members can start in any order and be interrupted at any point.
 //!
 //! ```text
-//! Empty ── all peers respond, none is Founded ──► Member ── all peers are members ──► Founded
+//! Empty ── all peers respond, none is Bootstrapped ──► Member ── all peers are members ──► Bootstrapped
 //! ```
 //!
-//! Node 1 generates the cluster id and the others adopt it. A node opens no Raft group before it is `Founded`, so
+//! Node 1 generates the cluster id and the others adopt it. A node opens no Raft group before it is `Bootstrapped`, so
 //! losing a data directory before then is harmless.
 //!
-//! A node that is `Empty` while another is `Founded` has lost its data. It may have voted already, so it cannot rejoin
+//! A node that is `Empty` while another is `Bootstrapped` has lost its data. It may have voted already, so it cannot rejoin
 //! under its old id. It waits until an operator registers it as a replacement node.
 
 mod plan;
@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use self::plan::{BootstrapStep, PeerState};
 use crate::{
-    founders::{BootstrapState, InitialMembers},
+    initial_members::{BootstrapState, InitialMembers},
     peer::{HandshakeError, TcpTransport},
 };
 
@@ -34,24 +34,24 @@ const ROUND: Duration = Duration::from_millis(200);
 pub struct BootstrapError(pub(crate) String);
 
 /// Runs the bootstrap protocol for this node.
-pub struct Founding {
+pub struct Bootstrap {
     pub transport: TcpTransport,
-    pub founders: Arc<InitialMembers>,
+    pub initial_members: Arc<InitialMembers>,
     pub environment: Environment,
 }
 
-impl Founding {
+impl Bootstrap {
     /// Determines the cluster id and node id for this node's new data directory. Waits for the other initial members
     /// or, if the cluster already exists, for an operator to register this node as a replacement.
     ///
     /// # Errors
     /// Fails if the other initial members belong to different clusters.
-    pub async fn place(&self) -> Result<ClusterMember, BootstrapError> {
-        let Some(node) = self.founders.number() else {
+    pub async fn resolve_membership(&self) -> Result<ClusterMember, BootstrapError> {
+        let Some(node) = self.initial_members.number() else {
             tracing::warn!(
                 "this node's address {} is not in cluster.initial_peers: if it is an initial member, fix the address \
                  or the list",
-                self.founders.address()
+                self.initial_members.address()
             );
             return Ok(self.await_replacement().await);
         };
@@ -65,18 +65,18 @@ impl Founding {
     }
 
     async fn await_replacement(&self) -> ClusterMember {
-        let own = self.founders.address();
+        let own = self.initial_members.address();
         tracing::warn!(
             "this node's data directory is empty, but the cluster already exists. Check that the volume is mounted and \
              the path is correct. If a node has lost its data, replace it with this one by running \
              `fanfare cluster replace NODE --address {own}`. Waiting to be registered as a replacement"
         );
         loop {
-            let asked =
-                self.founders.others().map(|(_, other)| self.transport.request_assignment(other, own));
-            if let Some(place) = join_all(asked).await.into_iter().find_map(Result::ok) {
-                tracing::info!(node = place.node, "joining the cluster as a replacement node");
-                return place;
+            let requests =
+                self.initial_members.others().map(|(_, other)| self.transport.request_assignment(other, own));
+            if let Some(cluster_member) = join_all(requests).await.into_iter().find_map(Result::ok) {
+                tracing::info!(node = cluster_member.node, "joining the cluster as a replacement node");
+                return cluster_member;
             }
             sleep(ROUND).await;
         }
@@ -87,7 +87,7 @@ impl Founding {
     /// # Errors
     /// Fails if another initial member belongs to a different cluster.
     pub async fn complete(&self, own: Identity) -> Result<(), BootstrapError> {
-        self.transport.stand_as(BootstrapState::Member(own));
+        self.transport.set_bootstrap_state(BootstrapState::Member(own));
         self.decide(BootstrapState::Member(own)).await.map(drop)
     }
 
@@ -95,7 +95,7 @@ impl Founding {
     async fn decide(&self, own: BootstrapState) -> Result<BootstrapStep, BootstrapError> {
         let mut last_logged = String::new();
         loop {
-            let step = plan::next(own, self.founders.number(), &self.poll_others().await)?;
+            let step = plan::next(own, self.initial_members.number(), &self.poll_others().await)?;
             let BootstrapStep::Wait { why } = step else { return Ok(step) };
             if why != last_logged {
                 tracing::info!("bootstrapping the cluster: {why}");
@@ -106,17 +106,17 @@ impl Founding {
     }
 
     async fn poll_others(&self) -> Vec<PeerState> {
-        let asked = self.founders.others().map(|(number, address)| async move {
-            let standing = match self.transport.inquire(number, address).await {
-                Ok(standing) => Ok(standing),
-                Err(HandshakeError::Refused(reason)) => {
+        let requests = self.initial_members.others().map(|(number, address)| async move {
+            let state = match self.transport.request_state(number, address).await {
+                Ok(state) => Ok(state),
+                Err(HandshakeError::Rejected(reason)) => {
                     Err(format!("{address} rejected this node: {reason}"))
                 }
                 Err(error) => Err(format!("{address} is unreachable: {error}")),
             };
-            PeerState { number, standing }
+            PeerState { number, state }
         });
-        join_all(asked).await
+        join_all(requests).await
     }
 }
 
