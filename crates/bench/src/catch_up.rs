@@ -36,11 +36,11 @@ pub struct BenchCatchUpArguments {
     #[arg(long, value_name = "EVENTS", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1000..=EVENTS_MAX))]
     backlog: u64,
     /// How long to measure the live subscriptions before releasing the backlog
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=600))]
-    baseline_seconds: u32,
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::duration_within(1, 600))]
+    baseline: Duration,
     /// Maximum time to deliver the backlog
-    #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u32).range(1..=900))]
-    limit_seconds: u32,
+    #[arg(long, value_name = "DURATION", default_value = "600s", value_parser = crate::duration_within(1, 900))]
+    catch_up_timeout: Duration,
     /// Deliver the backlog in batches
     #[arg(long)]
     sink_batch: bool,
@@ -52,7 +52,7 @@ pub struct BenchCatchUpArguments {
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(100..=100_000))]
     keys: u32,
     /// Count undelivered events as missing after this long without a delivery, from 1s to 10m
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::parse_idle_timeout)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::duration_within(1, 600))]
     idle_timeout: Duration,
 }
 
@@ -70,7 +70,11 @@ pub(crate) async fn run(arguments: BenchCatchUpArguments, options: &Options) -> 
     let measured =
         Fixture::around(options, async |fixture| measure(&arguments, fixture, options).await).await?;
     let missing = measured.live.1.missing + measured.backlog.1.missing;
-    Ok(Outcome::from_deliveries(report(&arguments, &measured), missing, "--limit-seconds or --idle-timeout"))
+    Ok(Outcome::from_deliveries(
+        report(&arguments, &measured),
+        missing,
+        "--catch-up-timeout or --idle-timeout",
+    ))
 }
 
 async fn measure(
@@ -97,9 +101,9 @@ async fn measure(
     print_status(&format!("publishing a backlog of {} events", arguments.backlog));
     let filled = backlog.drive(&clients, arguments.backlog_load()).await?;
 
-    print_status(&format!("measuring the live subscriptions for {} s", arguments.baseline_seconds));
+    print_status(&format!("measuring the live subscriptions for {:?}", arguments.baseline));
     let measuring = async {
-        sleep(WARMUP + Duration::from_secs(arguments.baseline_seconds.into())).await;
+        sleep(WARMUP + arguments.baseline).await;
         let baseline = live.ledger.take_latencies();
         let caught_up_in = release_backlog(&backlog, arguments, filled.tally.committed, &live.ledger).await;
         let during = live.ledger.take_latencies();
@@ -118,13 +122,12 @@ async fn measure(
 
 impl BenchCatchUpArguments {
     fn live_load(&self) -> Load {
-        let seconds = self.baseline_seconds + self.limit_seconds + 60;
         Load {
             batch: 1,
             in_flight: 8,
             rate: Some(self.rate),
             warmup: WARMUP,
-            measured: Duration::from_secs(seconds.into()),
+            measured: self.baseline + self.catch_up_timeout + Duration::from_mins(1),
             events_max: EVENTS_MAX,
         }
     }
@@ -159,13 +162,12 @@ async fn release_backlog(
     backlog.ledger.wait_for(1, PROBE_MAX).await;
     drop(others.take_latencies());
     let began = Instant::now();
-    let limit = Duration::from_secs(arguments.limit_seconds.into());
     let catching_up = with_progress(
         events,
         || backlog.ledger.arrivals(),
         backlog.ledger.wait_for(events, arguments.idle_timeout),
     );
-    if timeout(limit, catching_up).await.is_err() {
+    if timeout(arguments.catch_up_timeout, catching_up).await.is_err() {
         print_status(&format!(
             "only {} of {events} events were delivered in time",
             backlog.ledger.arrivals()

@@ -25,15 +25,15 @@ pub struct BenchDeliverArguments {
     /// Publish at a fixed rate [default: publish --count events as fast as possible]
     #[arg(long, value_name = "PER-SECOND", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Maximum number of events [default: 100000, or as many as --rate and --seconds allow]
+    /// Maximum number of events [default: 100000, or as many as --rate and --duration allow]
     #[arg(long, value_name = "EVENTS", value_parser = clap::value_parser!(u64).range(1..=EVENTS_MAX))]
     count: Option<u64>,
     /// Maximum time to publish
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
-    seconds: u32,
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::duration_within(1, 3600))]
+    duration: Duration,
     /// How long to run before measuring, if --rate is set
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(0..=600))]
-    warmup_seconds: u32,
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = crate::duration_within(0, 600))]
+    warmup: Duration,
     /// Number of producers, each with its own publish stream
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=256))]
     producers: u32,
@@ -54,7 +54,7 @@ pub struct BenchDeliverArguments {
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=99))]
     failing_percent: u32,
     /// Count undelivered events as missing after this long without a delivery, from 1s to 10m
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::parse_idle_timeout)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::duration_within(1, 600))]
     idle_timeout: Duration,
 }
 
@@ -64,9 +64,9 @@ impl BenchDeliverArguments {
     }
 
     fn load(&self) -> Load {
-        let (events, batch, warmup_seconds) = match self.rate {
-            Some(_) => (EVENTS_MAX, 1, self.warmup_seconds),
-            None => (FLOOD_EVENTS, 100, 0),
+        let (events, batch, warmup) = match self.rate {
+            Some(_) => (EVENTS_MAX, 1, self.warmup),
+            None => (FLOOD_EVENTS, 100, Duration::ZERO),
         };
         let events_max = self.count.unwrap_or(events);
         let batch = self.batch.unwrap_or(batch);
@@ -74,8 +74,8 @@ impl BenchDeliverArguments {
             batch: u32::try_from(events_max).map_or(batch, |events| batch.min(events)),
             in_flight: 8,
             rate: self.rate,
-            warmup: Duration::from_secs(warmup_seconds.into()),
-            measured: Duration::from_secs(self.seconds.into()),
+            warmup,
+            measured: self.duration,
             events_max,
         }
     }
@@ -104,7 +104,7 @@ async fn measure(
     let events = load.requests() * u64::from(load.batch);
     if events > EVENTS_MAX {
         let message = format!("the run would publish {events} events, but the limit is {EVENTS_MAX}");
-        return Err(Error::usage(message, "lower --rate, --seconds or --count"));
+        return Err(Error::usage(message, "lower --rate, --duration or --count"));
     }
     // Use a unique event type, so that the receiver gets no events from other runs.
     let event_type = format!("dev.fanfare.bench.r{:08x}", rand::rng().random::<u32>());

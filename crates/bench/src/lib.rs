@@ -58,12 +58,15 @@ pub async fn run(command: BenchCommand, options: &Options) -> Result<Outcome, Er
     }
 }
 
-/// Parses the value of `--idle-timeout`.
-fn parse_idle_timeout(text: &str) -> Result<Duration, &'static str> {
-    let timeout = text.parse::<jiff::SignedDuration>().and_then(Duration::try_from).ok();
-    timeout
-        .filter(|timeout| (Duration::from_secs(1)..=Duration::from_mins(10)).contains(timeout))
-        .ok_or("expected a duration from 1s to 10m, such as 30s")
+/// Returns a parser for a flag whose value is a duration within the given inclusive bounds.
+fn duration_within(min_seconds: u64, max_seconds: u64) -> impl Fn(&str) -> Result<Duration, String> + Clone {
+    move |text| {
+        let duration = text.parse::<jiff::SignedDuration>().and_then(Duration::try_from).ok();
+        let bounds = Duration::from_secs(min_seconds)..=Duration::from_secs(max_seconds);
+        duration.filter(|duration| bounds.contains(duration)).ok_or_else(|| {
+            format!("expected a duration from {min_seconds}s to {max_seconds}s, such as 30s or 5m")
+        })
+    }
 }
 
 /// Writes a status line to stderr, ignoring write errors.

@@ -47,11 +47,11 @@ pub struct BenchPublishArguments {
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     keys: u32,
     /// How long to measure
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
-    seconds: u32,
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::duration_within(1, 3600))]
+    duration: Duration,
     /// How long to run before measuring
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(0..=600))]
-    warmup_seconds: u32,
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = crate::duration_within(0, 600))]
+    warmup: Duration,
     /// Stop after this many events, including the warm-up
     #[arg(long, value_name = "EVENTS", default_value_t = 1_000_000_000)]
     count: u64,
@@ -75,8 +75,8 @@ impl BenchPublishArguments {
             batch: self.batch,
             in_flight: self.in_flight as usize,
             rate: self.rate,
-            warmup: Duration::from_secs(self.warmup_seconds.into()),
-            measured: Duration::from_secs(self.seconds.into()),
+            warmup: self.warmup,
+            measured: self.duration,
             events_max: self.count,
         }
     }
@@ -119,8 +119,8 @@ async fn measure(
         fixture.event_type(event_type, if arguments.schema { SCHEMA_ID } else { "" }).await?;
     }
     print_status(&format!(
-        "warming up for {}s, then measuring for {}s",
-        arguments.warmup_seconds, arguments.seconds
+        "warming up for {:?}, then measuring for {:?}",
+        arguments.warmup, arguments.duration
     ));
     let pool = EventPool::generate(&[event_type], arguments.keys, arguments.size_bytes, &mut rand::rng());
     let (load, signals, started) = (arguments.load(), Signals::new(), Instant::now());
