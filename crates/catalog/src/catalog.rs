@@ -262,6 +262,16 @@ impl Catalog {
         record.is_some_and(|record| record.is_kept(now))
     }
 
+    /// Returns whether this handle's request wrote the object that a change returned at `revision`. This is false for a
+    /// retry if the object has changed since the first attempt. It is always true for a handle without a request ID.
+    #[must_use]
+    pub fn request_wrote(&self, revision: u64) -> bool {
+        let Some(Conditions { account, request: Some(request), .. }) = &self.conditions else { return true };
+        let view = self.view();
+        let record = view.account(*account).and_then(|account| account.requests.get(&request.id));
+        record.is_some_and(|record| record.revision == revision)
+    }
+
     #[cfg(test)]
     pub(crate) fn start_report(&self) -> &StartReport {
         &self.shared.report

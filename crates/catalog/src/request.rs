@@ -45,6 +45,8 @@ pub struct RequestRecord {
     pub time: Timestamp,
     /// The log index of the request's command.
     pub index: u64,
+    /// The catalog revision that the request created.
+    pub revision: u64,
     pub object: RequestedObject,
 }
 

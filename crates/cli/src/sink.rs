@@ -15,6 +15,8 @@ use crate::{
 };
 
 const SAVE_SECRET: &str = "Save the secret now. It will not be shown again.";
+const SECRET_WITHHELD: &str =
+    "The secret is not shown because the sink changed during a retry. Rotate it again.";
 
 #[derive(Debug, Subcommand)]
 pub enum SinkCommand {
@@ -97,9 +99,7 @@ async fn create(command: CreateSinkCommand, session: &Session) -> Result<(), Fai
         .await?;
     let sink = created.sink.ok_or_else(|| Failure::incomplete(attempted))?;
     session.output.record(&sink)?;
-    if fanfare_api::sink_kind(&sink)
-        .is_some_and(|(_, settings)| settings.fields().any(|(field, _)| field.is_sensitive()))
-    {
+    if has_secret(&sink) {
         print_status(SAVE_SECRET);
     }
     let reference = if sink.name.is_empty() { sink.id } else { sink.name };
@@ -162,9 +162,15 @@ async fn rotate_secret(
             client.sinks().rotate_sink_secret(client.request(request.clone())).await
         })
         .await?;
-    session.output.record(&rotated.sink.ok_or_else(|| Failure::incomplete(&attempted))?)?;
-    print_status(SAVE_SECRET);
+    let sink = rotated.sink.ok_or_else(|| Failure::incomplete(&attempted))?;
+    session.output.record(&sink)?;
+    print_status(if has_secret(&sink) { SAVE_SECRET } else { SECRET_WITHHELD });
     Ok(())
+}
+
+fn has_secret(sink: &v1::Sink) -> bool {
+    fanfare_api::sink_kind(sink)
+        .is_some_and(|(_, settings)| settings.fields().any(|(field, _)| field.is_sensitive()))
 }
 
 async fn test(id: String, session: &Session) -> Result<(), Failure> {

@@ -5,7 +5,10 @@ use std::{ops::RangeInclusive, sync::Arc};
 use bytes::Bytes;
 use fanfare_catalog::{ChangeError, NewSink, ObjectKind, SinkChange, Tenant};
 use fanfare_model::{DeliverySettings, KeyHash, Offset, Sink, SinkId, Timestamp};
-use fanfare_sinks::{Delivery, KindSettings, Outcome, settings};
+use fanfare_sinks::{
+    Delivery, KindSettings, Outcome,
+    settings::{self, Reveal},
+};
 
 use crate::{
     control::{Control, UpdateRounds},
@@ -44,6 +47,13 @@ impl Control {
     ) -> Result<Arc<Sink>, ControlError> {
         let sink = self.new_sink(settings, None)?;
         Ok(self.catalog.create_sink(tenant, sink).await?)
+    }
+
+    /// Returns which secrets the response may contain, given the sink that this handle created or rotated. A retry
+    /// returns the current sink, whose secret may belong to a later request, so it reveals nothing if the sink has changed.
+    #[must_use]
+    pub fn revealable_secrets(&self, sink: &Sink) -> Reveal {
+        if self.catalog.request_wrote(sink.revision) { Reveal::GeneratedSecrets } else { Reveal::Nothing }
     }
 
     /// # Errors

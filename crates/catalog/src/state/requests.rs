@@ -53,7 +53,7 @@ pub(super) fn keep(
     object: &Object,
 ) -> Result<(), ChangeError> {
     let Some(object) = object.requested() else { return Ok(()) };
-    let (now, index) = (draft.now, draft.index);
+    let (now, index, revision) = (draft.now, draft.index, draft.revision());
     let requests = &mut draft.edit(account)?.requests;
     requests.retain(|_, record| record.is_kept(now));
     if requests.len() >= PER_ACCOUNT_MAX
@@ -62,7 +62,7 @@ pub(super) fn keep(
         requests.remove(&oldest.id);
     }
     let RequestId { id, arguments } = request;
-    let record = RequestRecord { id: id.clone(), arguments, time: now, index, object };
+    let record = RequestRecord { id: id.clone(), arguments, time: now, index, revision, object };
     requests.insert(id, Arc::new(record));
     Ok(())
 }

@@ -329,3 +329,22 @@ async fn names_are_accepted_wherever_ids_are() {
         assert_eq!(response.problem(), (404, "SUBSCRIPTION_UNKNOWN", ""), "{path}");
     }
 }
+
+#[tokio::test]
+async fn a_repeated_request_never_reveals_a_later_secret() {
+    let api = Api::new().await;
+    let secret = async |line: &str, key: &str, body: &Value| {
+        let response = api.send_with(line, &[("idempotency-key", key)], body).await;
+        assert!(response.body["id"].is_string(), "{line}: {}", response.body);
+        response.body["webhook"]["signingSecret"].as_str().map(str::to_owned)
+    };
+    let named = json!({ "name": "shop", "webhook": webhook()["webhook"] });
+    let rotate = "POST sinks/shop/rotate-secret";
+    for (line, key, body) in [("POST sinks", "create", &named), (rotate, "rotate", &Value::Null)] {
+        let first = secret(line, key, body).await;
+        assert!(first.is_some(), "{line}");
+        assert_eq!(secret(line, key, body).await, first, "{line}");
+        api.expect(200, rotate, &Value::Null).await;
+        assert_eq!(secret(line, key, body).await, None, "{line}");
+    }
+}

@@ -1,6 +1,6 @@
 //! `fanfare.v1.SinkService`.
 
-use fanfare_control::{Resource, Reveal, SinkSettings, redacted};
+use fanfare_control::{Control, Resource, Reveal, SinkSettings, redacted};
 use fanfare_model::{DeliveryProfile, DeliverySettings, Sink};
 use fanfare_proto::v1;
 use tonic::{Request, Response, Status};
@@ -23,7 +23,7 @@ impl v1::sink_service_server::SinkService for ControlServices {
         let control = self.once(tenant, &request);
         let given = required("sink", request.sink)?;
         let created = control.create_sink(tenant, settings(given)?).await.map_err(Problem::from)?;
-        Ok(Response::new(v1::CreateSinkResponse { sink: Some(with_generated_secrets(&created)) }))
+        Ok(Response::new(v1::CreateSinkResponse { sink: Some(with_generated_secrets(&control, &created)) }))
     }
 
     async fn get_sink(
@@ -89,7 +89,7 @@ impl v1::sink_service_server::SinkService for ControlServices {
         let v1::RotateSinkSecretRequest { id, expire_after, etag, .. } = request;
         let overlap_ms = expire_after.map(|after| duration_from_api("expire_after", after)).transpose()?;
         let rotated = control.rotate_sink_secret(tenant, &id, overlap_ms, &etag).await;
-        let sink = Some(with_generated_secrets(&*rotated.map_err(Problem::from)?));
+        let sink = Some(with_generated_secrets(&control, &*rotated.map_err(Problem::from)?));
         Ok(Response::new(v1::RotateSinkSecretResponse { sink }))
     }
 
@@ -122,8 +122,8 @@ fn settings(sink: v1::Sink) -> Result<SinkSettings, Problem> {
     Ok(SinkSettings { name: present(sink.name), description: sink.description, kind: sink.kind, delivery })
 }
 
-fn with_generated_secrets(sink: &Sink) -> v1::Sink {
-    v1::Sink { kind: redacted(&sink.config, Reveal::GeneratedSecrets), ..to_message(sink) }
+fn with_generated_secrets(control: &Control, sink: &Sink) -> v1::Sink {
+    v1::Sink { kind: redacted(&sink.config, control.revealable_secrets(sink)), ..to_message(sink) }
 }
 
 fn to_message(sink: &Sink) -> v1::Sink {
