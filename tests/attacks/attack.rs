@@ -307,8 +307,11 @@ impl Attacker {
                     selectors: vec![Selector { r#type: name.clone(), version: None }],
                     ..Subscription::default()
                 };
-                let request =
-                    UpdateSubscriptionRequest { subscription: Some(subscription), ..Default::default() };
+                let request = UpdateSubscriptionRequest {
+                    id: subscription.id.clone(),
+                    subscription: Some(subscription),
+                    ..Default::default()
+                };
                 library.subscriptions().update_subscription(library.request(request)).await?;
                 publish(client, &name, number, &json!({})).await
             }

@@ -116,10 +116,8 @@ async fn update(id: String, flags: &SinkFlags, session: &Session) -> Result<(), 
     let stored = get(&attempted, id, session).await?;
     let (kind, _) = fanfare_api::sink_kind(&stored).ok_or_else(|| Failure::incomplete(&attempted))?;
     let (sink, paths) = flags.to_sink(&kind).await?;
-    let request = v1::UpdateSinkRequest {
-        sink: Some(v1::Sink { id: stored.id, ..sink }),
-        update_mask: Some(FieldMask { paths }),
-    };
+    let request =
+        v1::UpdateSinkRequest { id: stored.id, sink: Some(sink), update_mask: Some(FieldMask { paths }) };
     let updated = session
         .call(&attempted, async |client| client.sinks().update_sink(client.request(request)).await)
         .await?;

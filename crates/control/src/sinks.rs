@@ -89,7 +89,7 @@ impl Control {
         etag: &str,
         change: impl Fn(&Sink, SinkSettings) -> Result<SinkSettings, FieldViolation> + Send,
     ) -> Result<Arc<Sink>, ControlError> {
-        let id = self.sink_id(tenant, "sink.id", id)?;
+        let id = self.sink_id(tenant, "id", id)?;
         let mut rounds = UpdateRounds::new(etag);
         loop {
             let stored = self.account(tenant)?.sinks.get(&id).cloned().ok_or_else(|| unknown(id))?;

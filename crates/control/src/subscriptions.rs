@@ -177,7 +177,7 @@ impl Control {
         etag: &str,
         change: impl Fn(&Subscription) -> Result<SubscriptionSettings, FieldViolation> + Send,
     ) -> Result<SubscriptionStatus, ControlError> {
-        let id = self.subscription_id(tenant, "subscription.id", id)?;
+        let id = self.subscription_id(tenant, "id", id)?;
         let mut rounds = UpdateRounds::new(etag);
         loop {
             let stored = self.stored_subscription(tenant, id)?;

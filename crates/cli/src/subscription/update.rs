@@ -69,7 +69,6 @@ fn request(arguments: UpdateSubscriptionArguments) -> v1::UpdateSubscriptionRequ
         ("description", description.is_some()),
     ];
     let subscription = v1::Subscription {
-        id: arguments.id,
         name: name.unwrap_or_default(),
         sink_id: sink.unwrap_or_default(),
         selectors: types.into_iter().map(|TypeArgument(selector)| selector).collect(),
@@ -77,6 +76,7 @@ fn request(arguments: UpdateSubscriptionArguments) -> v1::UpdateSubscriptionRequ
         ..v1::Subscription::default()
     };
     v1::UpdateSubscriptionRequest {
+        id: arguments.id,
         subscription: Some(subscription),
         update_mask: Some(update_mask(&given)),
         drain_old_sink,

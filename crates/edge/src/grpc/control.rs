@@ -53,6 +53,15 @@ impl<M: ApiMessage> Update<M> {
         Ok(Self { field, mask: UpdateMask::new(mask)?, given: required(field, given)? })
     }
 
+    /// Checks that the ID in the resource, `given`, is empty or equals `id`, the ID of the resource to update.
+    fn check_id(&self, given: &str, id: &str) -> Result<(), Problem> {
+        if given.is_empty() || given == id {
+            return Ok(());
+        }
+        let problem = format!("differs from {id}, the ID of the {} to update: omit it", self.field);
+        Err(Problem::field(&format!("{}.id", self.field), problem))
+    }
+
     /// Returns `stored` with the update applied.
     fn apply(&self, stored: &M) -> Result<M, FieldViolation> {
         let merged = self.mask.apply(stored, &self.given);

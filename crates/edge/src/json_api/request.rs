@@ -126,8 +126,7 @@ async fn bind_path(route: &Route, parts: &mut Parts, message: &mut DynamicMessag
         }
         let (parent, field) = descend(message, chain);
         let value = json::parse_parameter(field, name, text)?;
-        // The URL may use a name where the body, as it was read, has the server-assigned ID.
-        if parent.has_field(field) && *parent.get_field(field) != value && !field.is_output_only() {
+        if parent.has_field(field) && *parent.get_field(field) != value {
             return Err(Problem::field(
                 name,
                 "differs from the URL and cannot be changed: omit it from the body",

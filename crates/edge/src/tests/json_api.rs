@@ -348,3 +348,24 @@ async fn a_repeated_request_never_reveals_a_later_secret() {
         assert_eq!(secret(line, key, body).await, None, "{line}");
     }
 }
+
+#[tokio::test]
+async fn patch_rejects_the_id_of_another_resource() {
+    let api = Api::new().await;
+    let subscription = json!({ "sinkId": "first", "selectors": [{ "type": "*" }] });
+    for (collection, mut body) in [("sinks", webhook()), ("subscriptions", subscription)] {
+        for name in ["first", "second"] {
+            body["name"] = name.into();
+            api.create(collection, &body).await;
+        }
+        let (path, other) = (format!("{collection}/first"), api.get(&format!("{collection}/second")).await);
+        let patch = format!("PATCH {path}");
+        for body in [json!({ "id": other["id"], "description": "wrong" }), other] {
+            assert_eq!(api.send(&patch, &body).await.problem(), (400, "REQUEST_INVALID", "id"), "{patch}");
+        }
+        let mut edited = api.get(&path).await;
+        assert_eq!(edited["description"], "");
+        edited["description"] = "new".into();
+        assert_eq!(api.expect(200, &patch, &edited).await["description"], "new");
+    }
+}

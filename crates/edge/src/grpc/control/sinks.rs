@@ -54,17 +54,16 @@ impl v1::sink_service_server::SinkService for ControlServices {
         request: Request<v1::UpdateSinkRequest>,
     ) -> Result<Response<v1::UpdateSinkResponse>, Status> {
         let (tenant, request) = open(request)?;
-        let mut update = Update::new("sink", request.sink, request.update_mask)?;
-        // The mask may include the ID, which must then equal the stored one.
-        update.given.id =
-            self.control.sink_id(tenant, "sink.id", &update.given.id).map_err(Problem::from)?.to_string();
+        let update = Update::new("sink", request.sink, request.update_mask)?;
+        let id = self.control.sink_id(tenant, "id", &request.id).map_err(Problem::from)?.to_string();
         let given = &update.given;
+        update.check_id(&given.id, &id)?;
         settings(given.clone())?;
         let change = |stored: &Sink, current: SinkSettings| {
             let merged = update.apply(&v1::Sink { kind: current.kind, ..to_message(stored) })?;
             Ok(settings(merged).expect("both the stored and the given values are valid"))
         };
-        let updated = self.control.update_sink(tenant, &given.id, &given.etag, change).await;
+        let updated = self.control.update_sink(tenant, &id, &given.etag, change).await;
         Ok(Response::new(v1::UpdateSinkResponse {
             sink: Some(to_message(&*updated.map_err(Problem::from)?)),
         }))

@@ -57,16 +57,14 @@ impl v1::subscription_service_server::SubscriptionService for ControlServices {
         request: Request<v1::UpdateSubscriptionRequest>,
     ) -> Result<Response<v1::UpdateSubscriptionResponse>, Status> {
         let (tenant, request) = open(request)?;
-        let mut update = Update::new("subscription", request.subscription, request.update_mask)?;
-        // The mask may include the ID, which must then equal the stored one.
-        let id = self.control.subscription_id(tenant, "subscription.id", &update.given.id);
-        update.given.id = id.map_err(Problem::from)?.to_string();
+        let update = Update::new("subscription", request.subscription, request.update_mask)?;
+        let id = self.control.subscription_id(tenant, "id", &request.id).map_err(Problem::from)?.to_string();
+        update.check_id(&update.given.id, &id)?;
         let change = |stored: &Subscription| {
             let settings = settings(update.apply(&stored_message(stored))?);
             Ok(SubscriptionSettings { drains_old_sink: request.drain_old_sink, ..settings })
         };
-        let updated =
-            self.control.update_subscription(tenant, &update.given.id, &update.given.etag, change).await;
+        let updated = self.control.update_subscription(tenant, &id, &update.given.etag, change).await;
         let subscription = Some(to_message(&updated.map_err(Problem::from)?));
         Ok(Response::new(v1::UpdateSubscriptionResponse { subscription }))
     }

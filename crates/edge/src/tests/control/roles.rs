@@ -212,10 +212,12 @@ impl Objects {
                 let subscription = Some(Subscription { id: String::new(), ..described });
                 CreateSubscriptionRequest { subscription, ..Default::default() }.encode_to_vec()
             }
-            "UpdateSubscription" => {
-                UpdateSubscriptionRequest { subscription: Some(described), ..Default::default() }
-                    .encode_to_vec()
+            "UpdateSubscription" => UpdateSubscriptionRequest {
+                id: described.id.clone(),
+                subscription: Some(described),
+                ..Default::default()
             }
+            .encode_to_vec(),
             "PauseSubscription" => PauseSubscriptionRequest { id, ..Default::default() }.encode_to_vec(),
             "ResumeSubscription" => ResumeSubscriptionRequest { id, ..Default::default() }.encode_to_vec(),
             "SeekSubscription" => {
@@ -229,7 +231,8 @@ impl Objects {
             }
             "UpdateSink" => {
                 let sink = Sink { id: sink_id, description: "x".to_owned(), ..Sink::default() };
-                UpdateSinkRequest { sink: Some(sink), ..Default::default() }.encode_to_vec()
+                UpdateSinkRequest { id: sink.id.clone(), sink: Some(sink), ..Default::default() }
+                    .encode_to_vec()
             }
             "RotateSinkSecret" => {
                 RotateSinkSecretRequest { id: sink_id, ..Default::default() }.encode_to_vec()

@@ -60,11 +60,15 @@ async fn secrets_are_returned_only_on_creation() {
     let got = rpc(client.get_sink(GetSinkRequest { id: created.id.clone() })).await.unwrap().sink.unwrap();
     let listed = rpc(client.list_sinks(ListSinksRequest::default())).await.unwrap().sinks;
     let change = Sink { description: "new".to_owned(), ..got.clone() };
-    let updated = rpc(client.update_sink(UpdateSinkRequest { sink: Some(change), update_mask: None }))
-        .await
-        .unwrap()
-        .sink
-        .unwrap();
+    let updated = rpc(client.update_sink(UpdateSinkRequest {
+        id: change.id.clone(),
+        sink: Some(change),
+        update_mask: None,
+    }))
+    .await
+    .unwrap()
+    .sink
+    .unwrap();
     for shown in [&got, &listed[0], &updated] {
         let webhook = webhook_settings(shown);
         assert_eq!((webhook.signing_secret.as_str(), webhook.twilio_auth_token), ("", None));
@@ -89,7 +93,7 @@ async fn update_changes_only_masked_fields() {
     let update = |sink: Sink, paths: &[&str]| {
         let paths: Vec<_> = paths.iter().map(|path| (*path).to_owned()).collect();
         let update_mask = (!paths.is_empty()).then_some(prost_types::FieldMask { paths });
-        let request = UpdateSinkRequest { sink: Some(Sink { id: id.clone(), ..sink }), update_mask };
+        let request = UpdateSinkRequest { id: id.clone(), sink: Some(sink), update_mask };
         let mut client = caller.sinks.clone();
         async move { rpc(client.update_sink(request)).await.map(|updated| updated.sink.unwrap()) }
     };
@@ -162,7 +166,7 @@ async fn client_key_is_hidden_and_removed_with_its_certificate() {
     let update = |sink: Sink, paths: &[&str]| {
         let paths: Vec<_> = paths.iter().map(|path| (*path).to_owned()).collect();
         let update_mask = (!paths.is_empty()).then_some(prost_types::FieldMask { paths });
-        let request = UpdateSinkRequest { sink: Some(Sink { id: created.id.clone(), ..sink }), update_mask };
+        let request = UpdateSinkRequest { id: created.id.clone(), sink: Some(sink), update_mask };
         let mut client = caller.sinks.clone();
         async move { rpc(client.update_sink(request)).await.map(|updated| updated.sink.unwrap()) }
     };
@@ -216,7 +220,14 @@ async fn delivery_settings_are_stored_updated_and_validated() {
         let sink = Sink { id: created.id.clone(), delivery: Some(delivery), ..Sink::default() };
         let update_mask = Some(prost_types::FieldMask { paths });
         let mut client = caller.sinks.clone();
-        async move { rpc(client.update_sink(UpdateSinkRequest { sink: Some(sink), update_mask })).await }
+        async move {
+            rpc(client.update_sink(UpdateSinkRequest {
+                id: sink.id.clone(),
+                sink: Some(sink),
+                update_mask,
+            }))
+            .await
+        }
     };
     let slower = DeliverySettings { requests_per_second_max: 5, ..DeliverySettings::default() };
     let one = update(slower, &["delivery.requests_per_second_max"]).await.unwrap().sink.unwrap();
@@ -282,10 +293,13 @@ async fn invalid_sink_is_rejected_with_the_field_name() {
 
     let sink = caller.sink(webhook("https://example.com/")).await.unwrap();
     let change = Sink { id: sink.id.clone(), ..webhook("https://10.0.0.1/") };
-    let status =
-        rpc(caller.sinks.clone().update_sink(UpdateSinkRequest { sink: Some(change), update_mask: None }))
-            .await
-            .unwrap_err();
+    let status = rpc(caller.sinks.clone().update_sink(UpdateSinkRequest {
+        id: change.id.clone(),
+        sink: Some(change),
+        update_mask: None,
+    }))
+    .await
+    .unwrap_err();
     assert_eq!(field(&status), "sink.webhook.destination");
 }
 
@@ -325,11 +339,11 @@ async fn credentials_in_a_destination_are_masked_and_survive_an_update() {
         let paths: Vec<_> = paths.iter().map(|path| (*path).to_owned()).collect();
         let update_mask = Some(prost_types::FieldMask { paths });
         let sink = Some(Sink { etag: String::new(), ..got.clone() });
-        rpc(client.update_sink(UpdateSinkRequest { sink, update_mask })).await.unwrap();
+        rpc(client.update_sink(UpdateSinkRequest { id: id.clone(), sink, update_mask })).await.unwrap();
         assert_eq!(stored(&node, &caller, &id).destination, SECRET);
     }
     let moved = Sink { id: id.clone(), ..webhook("https://user:***@example.com/moved") };
-    let moved = UpdateSinkRequest { sink: Some(moved), update_mask: None };
+    let moved = UpdateSinkRequest { id: moved.id.clone(), sink: Some(moved), update_mask: None };
     assert_eq!(field(&rpc(client.update_sink(moved)).await.unwrap_err()), "sink.webhook.destination");
     assert_eq!(field(&caller.sink(webhook(SHOWN)).await.unwrap_err()), "sink.webhook.destination");
 
@@ -367,7 +381,7 @@ async fn rotation_returns_the_new_secret_once_and_keeps_the_old_one_temporarily(
     assert_eq!(summary(&rpc(client.rotate_sink_secret(stale)).await.unwrap_err()).1, "ETAG_MISMATCH");
 
     let described = Sink { id: created.id.clone(), description: "new".to_owned(), ..Sink::default() };
-    let described = UpdateSinkRequest { sink: Some(described), update_mask: None };
+    let described = UpdateSinkRequest { id: described.id.clone(), sink: Some(described), update_mask: None };
     let kept = webhook_settings(&rpc(client.update_sink(described)).await.unwrap().sink.unwrap());
     assert_eq!(
         (kept.signing_secret.as_str(), kept.previous_secret_expire_time),
@@ -419,8 +433,12 @@ async fn header_values_are_hidden_and_survive_updates_that_omit_them() {
         .unwrap();
     let id = sink.id.clone();
     assert_eq!(webhook_settings(&sink).headers, [header("x-api-key", "")]);
-    rpc(caller.sinks.update_sink(v1::UpdateSinkRequest { sink: Some(sink), update_mask: None }))
-        .await
-        .unwrap();
+    rpc(caller.sinks.update_sink(v1::UpdateSinkRequest {
+        id: sink.id.clone(),
+        sink: Some(sink),
+        update_mask: None,
+    }))
+    .await
+    .unwrap();
     assert_eq!(stored(&node, &caller, &id).headers, [header("x-api-key", "hidden")]);
 }

@@ -80,8 +80,8 @@ async fn subaccount_cannot_subscribe_to_parent_or_siblings() {
     let rejected = child.subscription(wanted.clone()).await.unwrap_err();
     assert_eq!(field(&rejected), "subscription.receive_events_from_subaccounts");
     let own = v1::Subscription { receive_events_from_subaccounts: false, ..wanted.clone() };
-    let subscription = Some(v1::Subscription { id: child.subscription(own).await.unwrap().id, ..wanted });
-    let update = v1::UpdateSubscriptionRequest { subscription, update_mask: None, drain_old_sink: false };
+    let (id, subscription) = (child.subscription(own).await.unwrap().id, Some(wanted));
+    let update = v1::UpdateSubscriptionRequest { id, subscription, update_mask: None, drain_old_sink: false };
     let rejected = rpc(child.subscriptions.update_subscription(update)).await.unwrap_err();
     assert_eq!(field(&rejected), "subscription.receive_events_from_subaccounts");
 }

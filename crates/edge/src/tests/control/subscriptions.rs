@@ -212,7 +212,8 @@ async fn an_update_replaces_types_and_sink() {
         (caller.sink(webhook(&first)).await.unwrap().id, caller.sink(webhook(&second)).await.unwrap().id);
     let created = create(&caller, wanted(&from, &["paid"]), None).await.unwrap();
     let change = Subscription { id: created.id.clone(), etag: created.etag, ..wanted(&to, &["sent"]) };
-    let update = |change| UpdateSubscriptionRequest {
+    let update = |change: Subscription| UpdateSubscriptionRequest {
+        id: change.id.clone(),
         subscription: Some(change),
         update_mask: None,
         drain_old_sink: false,
@@ -287,8 +288,12 @@ async fn omitted_version_is_pinned_to_latest() {
     rpc(schemas.create_schema_version(add())).await.unwrap();
     let mut client = caller.subscriptions.clone();
     let change = Subscription { id: created.id, description: "d".to_owned(), ..Subscription::default() };
-    let request =
-        UpdateSubscriptionRequest { subscription: Some(change), update_mask: None, drain_old_sink: false };
+    let request = UpdateSubscriptionRequest {
+        id: change.id.clone(),
+        subscription: Some(change),
+        update_mask: None,
+        drain_old_sink: false,
+    };
     let described = rpc(client.update_subscription(request)).await.unwrap().subscription.unwrap();
     assert_eq!(versions(&described), pinned, "a later version changes nothing");
 

@@ -67,12 +67,18 @@ async fn an_account_neither_sees_nor_changes_objects_of_another() {
         rpc(sinks.delete_sink(DeleteSinkRequest { id: sink.id.clone(), ..Default::default() }))
             .await
             .unwrap_err(),
-        rpc(sinks.update_sink(UpdateSinkRequest { sink: Some(sink.clone()), update_mask: None }))
-            .await
-            .unwrap_err(),
+        rpc(sinks.update_sink(UpdateSinkRequest {
+            id: sink.id.clone(),
+            sink: Some(sink.clone()),
+            update_mask: None,
+        }))
+        .await
+        .unwrap_err(),
         rpc(subscriptions.get_subscription(GetSubscriptionRequest { id: id.clone() })).await.unwrap_err(),
-        rpc(subscriptions
-            .pause_subscription(PauseSubscriptionRequest { id: id.clone(), ..Default::default() }))
+        rpc(
+            subscriptions
+                .pause_subscription(PauseSubscriptionRequest { id: id.clone(), ..Default::default() }),
+        )
         .await
         .unwrap_err(),
         rpc(subscriptions

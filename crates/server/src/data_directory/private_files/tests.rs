@@ -112,7 +112,10 @@ async fn drive(client: &Client, receiver: TcpListener) -> Vec<String> {
         shown(&sinks.get_sink(GetSinkRequest { id: id.clone() }).await.unwrap()),
         shown(&sinks.list_sinks(ListSinksRequest::default()).await.unwrap()),
         shown(
-            &sinks.update_sink(UpdateSinkRequest { sink: Some(wrong), update_mask: None }).await.unwrap_err(),
+            &sinks
+                .update_sink(UpdateSinkRequest { id: wrong.id.clone(), sink: Some(wrong), update_mask: None })
+                .await
+                .unwrap_err(),
         ),
     ]
 }
