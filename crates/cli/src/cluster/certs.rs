@@ -1,6 +1,7 @@
 //! `fanfare cluster certs`: creates a certificate authority (CA) and the certificates that nodes use for mutual TLS.
 
 use std::{
+    collections::BTreeSet,
     error::Error,
     fs::{self, DirBuilder, OpenOptions},
     io::{self, Write},
@@ -46,6 +47,12 @@ fn parse_hosts(text: &str) -> Result<Hosts, String> {
 /// Writes `tls.crt`, `tls.key` and `ca.crt` to a new directory for each node, and prints the directories.
 pub(super) fn run(arguments: &CertsArguments, output: Output) -> Result<(), Failure> {
     let CertsArguments { nodes, dir } = arguments;
+    // Host names are case-insensitive, and so are some file systems.
+    let mut seen = BTreeSet::new();
+    if let Some(hosts) = nodes.iter().find(|hosts| !seen.insert(hosts[0].to_ascii_lowercase())) {
+        let message = format!("{} is the first host of more than one certificate", hosts[0]);
+        return Err(Failure::usage(message, "list each node once"));
+    }
     if let Some(existing) = nodes.iter().map(|hosts| dir.join(&hosts[0])).find(|path| path.exists()) {
         let hint = "to renew the certificate, move that directory away and run the command again";
         return Err(Failure::new(Exit::Conflict, format!("{} already exists", existing.display()), hint));
@@ -174,6 +181,15 @@ mod tests {
         fs::remove_file(dir.path().join("ca.key")).unwrap();
         assert!(certs(dir.path(), &["b"]).unwrap_err().summary().contains("ca.key: No such file"));
         assert!(!dir.path().join("b").exists());
+    }
+
+    #[test]
+    fn a_repeated_host_is_rejected_before_anything_is_written() {
+        let dir = tempfile::tempdir().unwrap();
+        for nodes in [["a", "a"], ["a,b", "A,c"]] {
+            assert_eq!(certs(dir.path(), &nodes).unwrap_err().exit(), Exit::Usage);
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+        }
     }
 
     #[test]
