@@ -159,7 +159,7 @@ impl Condition {
             Self::RouteUnknown => fixed("ROUTE_UNKNOWN", Code::Unimplemented, 404, NEVER),
             Self::MethodNotAllowed => fixed("METHOD_NOT_ALLOWED", Code::Unimplemented, 405, NEVER),
             Self::MediaTypeUnsupported => fixed("MEDIA_TYPE_UNSUPPORTED", InvalidArgument, 415, NEVER),
-            Self::RequestTimeout => fixed("REQUEST_TIMEOUT", DeadlineExceeded, 408, NEVER),
+            Self::RequestTimeout => fixed("REQUEST_TIMEOUT", DeadlineExceeded, 408, SOON),
             Self::RequestInvalid => fixed("REQUEST_INVALID", InvalidArgument, 400, NEVER),
             Self::RequestMalformed => fixed("REQUEST_MALFORMED", InvalidArgument, 400, NEVER),
             Self::RequestTooLarge => fixed("REQUEST_TOO_LARGE", InvalidArgument, 413, NEVER),
@@ -322,9 +322,9 @@ mod tests {
                 Code::ResourceExhausted => *condition != Condition::DiskFull,
                 _ => true,
             };
-            assert_eq!((400..500).contains(&http_status), is_client_error, "{condition:?}");
-            let implies_retry = matches!(http_status, 429 | 503);
-            if implies_retry {
+            assert_eq!((400..500).contains(&http_status), is_callers_fault, "{condition:?}");
+            let says_retry = matches!(http_status, 408 | 429 | 503);
+            if says_retry {
                 let is_stopped = *condition == Condition::PartitionStopped;
                 assert_eq!(retry != Retry::Never, !is_stopped, "{condition:?}");
             }
