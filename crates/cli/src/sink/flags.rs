@@ -183,7 +183,9 @@ impl SinkFlags {
         sink.set_field(kind, Value::default_value_for_field(kind));
         for flag in flags {
             let Some(texts) = flag.texts(&self.0).await? else { continue };
-            let values: Option<Vec<_>> = texts.iter().map(|text| parse(&flag.field, text)).collect();
+            // An empty duration leaves the field unset, which restores its default.
+            let texts = texts.iter().filter(|text| !text.is_empty() || flag.value_name != "DURATION");
+            let values: Option<Vec<_>> = texts.map(|text| parse(&flag.field, text)).collect();
             let mut values = values.ok_or_else(|| {
                 let expected = flag.value_name.replace("DURATION", "a duration such as 500ms or 5s");
                 Failure::usage(
@@ -305,6 +307,13 @@ mod tests {
         {
             assert!(paths.iter().any(|listed| listed == path), "{paths:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn an_empty_duration_restores_the_default() {
+        let (parsed, paths) = update("webhook", &["--timeout="]).await.unwrap();
+        assert_eq!(parsed.delivery.unwrap_or_default().timeout, None);
+        assert_eq!(paths, ["delivery.timeout"]);
     }
 
     #[tokio::test]

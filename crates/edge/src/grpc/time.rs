@@ -20,14 +20,12 @@ pub(super) fn from_api(field: &'static str, time: prost_types::Timestamp) -> Res
     Ok(Timestamp(seconds.saturating_mul(1000).saturating_add(nanos.div_ceil(1_000_000))))
 }
 
-/// Like [`duration_from_api`], but returns `None` for an absent or zero duration.
+/// Like [`duration_from_api`], but returns `None` for an absent duration.
 pub(super) fn duration_ms(
     field: &'static str,
     duration: Option<prost_types::Duration>,
 ) -> Result<Option<u64>, Problem> {
-    let Some(duration) = duration else { return Ok(None) };
-    let is_zero = (duration.seconds, duration.nanos) == (0, 0);
-    duration_from_api(field, duration).map(|milliseconds| (!is_zero).then_some(milliseconds))
+    duration.map(|duration| duration_from_api(field, duration)).transpose()
 }
 
 /// Rounds down to milliseconds. Fails if the duration is negative or its nanoseconds are out of range.
@@ -58,7 +56,7 @@ mod tests {
     fn durations_round_trip_and_negative_ones_are_rejected() {
         let read = |seconds, nanos| duration_ms("wait", Some(prost_types::Duration { seconds, nanos }));
         assert_eq!(duration_ms("wait", Some(duration_to_api(1_500))).unwrap(), Some(1_500));
-        assert_eq!((duration_ms("wait", None).unwrap(), read(0, 0).unwrap()), (None, None));
+        assert_eq!((duration_ms("wait", None).unwrap(), read(0, 0).unwrap()), (None, Some(0)));
         assert_eq!(read(0, 1).unwrap(), Some(0), "less than a millisecond is not absent");
         assert!(read(-1, 0).is_err() && read(0, -1).is_err() && read(0, 1_000_000_000).is_err());
     }

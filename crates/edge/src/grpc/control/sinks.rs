@@ -102,7 +102,7 @@ impl v1::sink_service_server::SinkService for ControlServices {
     }
 }
 
-/// Converts a sink message to settings. Zero and empty values are treated as unset.
+/// A zero count or an empty string is an absent setting. A zero duration is not.
 fn settings(sink: v1::Sink) -> Result<SinkSettings, Problem> {
     let delivery = sink.delivery.unwrap_or_default();
     let count = |given: u32| Some(given).filter(|given| *given > 0);

@@ -245,6 +245,8 @@ async fn delivery_settings_are_stored_updated_and_validated() {
             DeliverySettings { requests_per_second_max: 100_001, ..given },
             "sink.delivery.requests_per_second_max",
         ),
+        (DeliverySettings { timeout: seconds(0), ..given }, "sink.delivery.timeout"),
+        (DeliverySettings { retry_initial: seconds(0), ..given }, "sink.delivery.retry_initial"),
         (DeliverySettings { retry_initial: seconds(-1), ..given }, "sink.delivery.retry_initial"),
         (DeliverySettings { retry_initial: seconds(61), ..given }, "sink.delivery.retry_max"),
         (DeliverySettings { retry_max: seconds(86_401), ..given }, "sink.delivery.retry_max"),
