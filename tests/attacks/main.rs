@@ -24,7 +24,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use fanfare_proto::v1::{AccountLimits, UpdateAccountLimitsRequest};
+use fanfare_proto::v1::{AccountLimits, LimitSettings, UpdateAccountLimitsRequest};
 use fanfare_tests::{
     client::Client,
     cluster::Cluster,
@@ -121,7 +121,8 @@ async fn run_on(node: &mut Node, attack: Attack, content: Content) -> anyhow::Re
         let limits =
             Some(AccountLimits { events_per_second_max: Some(EVENTS_PER_SECOND_MAX), ..Default::default() });
         let mut accounts = Client::connect(&address, &node.key()?).await?.library().accounts();
-        accounts.update_account_limits(UpdateAccountLimitsRequest { limits, ..Default::default() }).await?;
+        let settings = Some(LimitSettings { limits: None, own: limits });
+        accounts.update_account_limits(UpdateAccountLimitsRequest { settings, ..Default::default() }).await?;
     }
     let receivers = Arc::new(
         Receivers::start(0, [Behaviour::AcceptsAll, Behaviour::AcceptsAll, Behaviour::Rejects]).await?,

@@ -17,7 +17,7 @@ const RETAINED_BYTES_MIN: u64 = 128 << 20;
 pub struct LimitsView {
     /// The effective limits.
     pub limits: AccountLimits,
-    /// The account's overrides.
+    /// The account's overrides, or all of the cluster-wide defaults.
     pub own: OwnLimits,
 }
 
@@ -31,13 +31,13 @@ impl Control {
         let view = self.catalog.view();
         let cluster = &view.cluster;
         let Some(account) = self.limits_scope(tenant, id)? else {
-            return Ok(LimitsView { limits: cluster.limits, own: OwnLimits::default() });
+            return Ok(LimitsView { limits: cluster.limits, own: cluster.limits.into() });
         };
         let own = cluster.own_limits.get(&account).copied().unwrap_or_default();
         Ok(LimitsView { limits: view.limits_of(account), own })
     }
 
-    /// Updates the limits of the account `id`. `change` receives the current overrides and returns the new ones. If
+    /// Updates the limits of the account `id`. `change` receives the current limits and returns the new overrides. If
     /// `id` is empty, updates the cluster-wide defaults, and unset limits revert to their initial values.
     ///
     /// # Errors
@@ -46,16 +46,16 @@ impl Control {
         &self,
         tenant: Tenant,
         id: &str,
-        change: impl FnOnce(OwnLimits) -> Result<OwnLimits, FieldViolation>,
+        change: impl FnOnce(LimitsView) -> Result<OwnLimits, FieldViolation>,
     ) -> Result<LimitsView, ControlError> {
         let (stored, catalog) = (self.account_limits(tenant, id)?, self.catalog.by(tenant));
         let account = self.limits_scope(tenant, id)?;
-        let limits = change(if account.is_some() { stored.own } else { stored.limits.into() })?;
+        let limits = change(stored)?;
         if limits.retained_bytes_max.is_some_and(|bytes| bytes < RETAINED_BYTES_MIN) {
             let problem = format!(
                 "must be at least {RETAINED_BYTES_MIN} (128 MiB): to restrict the account further, limit its bytes per second"
             );
-            return Err(FieldViolation::new("limits.retained_bytes_max", problem).into());
+            return Err(FieldViolation::new("settings.own.retained_bytes_max", problem).into());
         }
         match account {
             None => catalog.set_limits(AccountLimits::default().with(limits)).await?,

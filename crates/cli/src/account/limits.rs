@@ -75,7 +75,7 @@ fn request(arguments: LimitsArguments) -> v1::UpdateAccountLimitsRequest {
     let mut paths = Vec::new();
     let mut limit = |path: &str, new: Option<NewLimit>| {
         let NewLimit(limit) = new?;
-        paths.push(path.to_owned());
+        paths.push(format!("own.{path}"));
         limit
     };
     let limits = v1::AccountLimits {
@@ -91,7 +91,7 @@ fn request(arguments: LimitsArguments) -> v1::UpdateAccountLimitsRequest {
     };
     v1::UpdateAccountLimitsRequest {
         account_id: arguments.id.unwrap_or_default(),
-        limits: Some(limits),
+        settings: Some(v1::LimitSettings { limits: None, own: Some(limits) }),
         update_mask: Some(FieldMask { paths }),
     }
 }
@@ -115,8 +115,8 @@ mod tests {
             line.map(|line| request(line.arguments))
         };
         let changed = read(&["AC1", "--max-sinks", "500", "--max-schemas", "default"]).unwrap();
-        assert_eq!(changed.update_mask.unwrap().paths, ["sinks_max", "schemas_max"]);
-        let limits = changed.limits.unwrap();
+        assert_eq!(changed.update_mask.unwrap().paths, ["own.sinks_max", "own.schemas_max"]);
+        let limits = changed.settings.unwrap().own.unwrap();
         assert_eq!(
             (changed.account_id.as_str(), limits.sinks_max, limits.schemas_max),
             ("AC1", Some(500), None)

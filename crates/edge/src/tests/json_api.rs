@@ -369,3 +369,19 @@ async fn patch_rejects_the_id_of_another_resource() {
         assert_eq!(api.expect(200, &patch, &edited).await["description"], "new");
     }
 }
+
+#[tokio::test]
+async fn limits_can_be_read_edited_and_sent_back() {
+    let mut api = Api::new().await;
+    let account = api.caller.tenant.account();
+    api.caller.key = new_key(&api.node.catalog, account, fanfare_catalog::Role::Operator).await;
+    for (path, sinks_max) in [("limits", 7), ("accounts/acme/limits", 8)] {
+        let (patch, mut edited) = (format!("PATCH {path}"), api.get(path).await);
+        assert_eq!(api.expect(200, &patch, &edited).await, edited, "{path}");
+        edited["own"]["sinksMax"] = sinks_max.into();
+        let mut updated = api.expect(200, &patch, &edited).await;
+        assert_eq!((&updated["own"], &updated["limits"]["sinksMax"]), (&edited["own"], &json!(sinks_max)));
+        updated["limits"]["sinksMax"] = 9.into();
+        assert_eq!(api.send(&patch, &updated).await.problem(), (400, "REQUEST_INVALID", "limits"));
+    }
+}

@@ -67,9 +67,13 @@ impl v1::account_service_server::AccountService for ControlServices {
         &self,
         request: Request<v1::UpdateAccountLimitsRequest>,
     ) -> Result<Response<v1::UpdateAccountLimitsResponse>, Status> {
-        let (tenant, v1::UpdateAccountLimitsRequest { account_id, limits, update_mask }) = open(request)?;
-        let update = Update::new("limits", limits, update_mask)?;
-        let change = |stored| update.apply(&limits_message(stored)).map(own_limits);
+        let (tenant, v1::UpdateAccountLimitsRequest { account_id, settings, update_mask }) = open(request)?;
+        let update = Update::new("settings", settings, update_mask)?;
+        let change = |stored: LimitsView| {
+            let (limits, own) = (limits_message(stored.limits.into()), limits_message(stored.own));
+            let merged = update.apply(&v1::LimitSettings { limits: Some(limits), own: Some(own) });
+            merged.map(|merged| own_limits(merged.own.unwrap_or_default()))
+        };
         let updated = self.control.update_account_limits(tenant, &account_id, change).await;
         let LimitsView { limits, own } = updated.map_err(Problem::from)?;
         let (limits, own) = (limits_message(limits.into()), limits_message(own));

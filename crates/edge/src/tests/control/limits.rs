@@ -12,9 +12,13 @@ async fn changed_limits_apply_to_the_next_resource() {
     let operator = new_key(&node.catalog, acme.tenant.account(), fanfare_catalog::Role::Operator).await;
     let client = AccountServiceClient::with_interceptor(node.channel.clone(), Bearer(operator));
     let update = async |account_id: &str, limits: AccountLimits, paths: &[&str]| {
-        let update_mask = Some(FieldMask { paths: paths.iter().map(|path| (*path).to_owned()).collect() });
+        let update_mask = Some(FieldMask { paths: paths.iter().map(|path| format!("own.{path}")).collect() });
         let account_id = account_id.to_owned();
-        let request = UpdateAccountLimitsRequest { account_id, limits: Some(limits), update_mask };
+        let request = UpdateAccountLimitsRequest {
+            account_id,
+            settings: Some(LimitSettings { limits: None, own: Some(limits) }),
+            update_mask,
+        };
         rpc(client.clone().update_account_limits(request)).await
     };
     let sinks = |sinks_max| AccountLimits { sinks_max, ..AccountLimits::default() };
@@ -41,7 +45,7 @@ async fn changed_limits_apply_to_the_next_resource() {
     acme.sink(webhook("https://example.com/")).await.unwrap();
     assert_eq!(field(&update("", sinks(None), &["sinks"]).await.unwrap_err()), "update_mask");
     let retained = |bytes| AccountLimits { retained_bytes_max: Some(bytes), ..AccountLimits::default() };
-    assert_eq!(field(&update(&id, retained(1), &[]).await.unwrap_err()), "limits.retained_bytes_max");
+    assert_eq!(field(&update(&id, retained(1), &[]).await.unwrap_err()), "settings.own.retained_bytes_max");
     assert_eq!(update(&id, retained(1 << 30), &[]).await.unwrap().own, Some(retained(1 << 30)));
     let unknown = update("AC00000000000000000000000000000000", sinks(Some(1)), &[]).await.unwrap_err();
     assert_eq!(summary(&unknown), (Code::NotFound, "ACCOUNT_UNKNOWN".to_owned()));
@@ -58,7 +62,11 @@ async fn publish_rate_limit_affects_only_its_account() {
     let mut client = AccountServiceClient::with_interceptor(node.channel.clone(), Bearer(operator));
     let limits = Some(AccountLimits { events_per_second_max: Some(1), ..AccountLimits::default() });
     let account_id = acme.tenant.account().to_string();
-    let request = UpdateAccountLimitsRequest { account_id, limits, update_mask: None };
+    let request = UpdateAccountLimitsRequest {
+        account_id,
+        settings: Some(LimitSettings { limits: None, own: limits }),
+        update_mask: None,
+    };
     let updated = rpc(client.update_account_limits(request)).await.unwrap().limits.unwrap();
     assert_eq!((updated.events_per_second_max, updated.bytes_per_second_max), (Some(1), None));
 

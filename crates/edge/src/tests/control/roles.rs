@@ -254,7 +254,11 @@ impl Objects {
             "DeleteAccount" => DeleteAccountRequest { id: subaccount.clone() }.encode_to_vec(),
             "UpdateAccountLimits" => {
                 let limits = Some(AccountLimits { sinks_max: Some(99), ..AccountLimits::default() });
-                UpdateAccountLimitsRequest { limits, ..Default::default() }.encode_to_vec()
+                UpdateAccountLimitsRequest {
+                    settings: Some(LimitSettings { limits: None, own: limits }),
+                    ..Default::default()
+                }
+                .encode_to_vec()
             }
             _ => return None,
         };
