@@ -17,6 +17,9 @@ pub use self::{
     update_mask::UpdateMask,
 };
 
+/// The maximum length of a field path that an error quotes.
+const FIELD_BYTES_MAX: usize = 128;
+
 /// An invalid field in a request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {problem}")]
@@ -30,12 +33,14 @@ pub struct FieldError {
 impl FieldError {
     /// Creates an error. `field` may be client input, so it is truncated.
     pub fn new(field: &str, problem: impl Into<String>) -> Self {
-        const FIELD_BYTES_MAX: usize = 128;
-        Self {
-            field: field[..field.floor_char_boundary(FIELD_BYTES_MAX)].to_owned(),
-            problem: problem.into(),
-        }
+        Self { field: truncate(field, FIELD_BYTES_MAX).to_owned(), problem: problem.into() }
     }
+}
+
+/// Returns the longest prefix of `text` that has at most `bytes_max` bytes and ends at a character boundary.
+#[must_use]
+pub fn truncate(text: &str, bytes_max: usize) -> &str {
+    &text[..text.floor_char_boundary(bytes_max)]
 }
 
 /// Appends a field name to a dotted path, which may be empty.

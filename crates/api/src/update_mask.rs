@@ -5,7 +5,9 @@ use std::marker::PhantomData;
 use prost_reflect::{DynamicMessage, FieldDescriptor, ReflectMessage};
 use prost_types::FieldMask;
 
-use crate::{ApiMessage, ETAG_FIELD, FieldError, FieldExt, UPDATE_MASK_FIELD, join, resolve};
+use crate::{
+    ApiMessage, ETAG_FIELD, FIELD_BYTES_MAX, FieldError, FieldExt, UPDATE_MASK_FIELD, join, resolve, truncate,
+};
 
 /// A validated update mask for the resource `M`.
 #[derive(Debug)]
@@ -55,7 +57,7 @@ impl<M: ApiMessage> UpdateMask<M> {
     fn canonical(path: &str) -> Result<String, FieldError> {
         let resource = M::descriptor();
         let fields = resolve(&resource, path).ok_or_else(|| {
-            let path = FieldError::new(path, "").field;
+            let path = truncate(path, FIELD_BYTES_MAX);
             let problem =
                 format!("{} has no field {path:?}: list its fields, or use \"*\" alone", resource.name());
             FieldError::new(UPDATE_MASK_FIELD, problem)

@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use fanfare_api::truncate;
 use prost::Message;
 use tonic::Status;
 use tonic_types::{ErrorDetails, PreconditionViolation, QuotaViolation, StatusExt, pb};
@@ -43,7 +44,7 @@ impl From<Problem> for Status {
             details.set_retry_info(Some(after));
         }
         let mut status =
-            Status::with_error_details(row.code, cut(problem.message(), MESSAGE_BYTES_MAX), details);
+            Status::with_error_details(row.code, truncate(problem.message(), MESSAGE_BYTES_MAX), details);
         // The JSON API calls the services in process and recovers the problem from here.
         status.set_source(Arc::new(problem));
         status
@@ -63,7 +64,8 @@ pub(super) fn embedded_short(problem: &Problem) -> pb::Status {
     if let Some(after) = retry_after(retry) {
         details.set_retry_info(Some(after));
     }
-    let status = Status::with_error_details(code, cut(problem.message(), SHORT_MESSAGE_BYTES_MAX), details);
+    let status =
+        Status::with_error_details(code, truncate(problem.message(), SHORT_MESSAGE_BYTES_MAX), details);
     pb::Status::decode(status.details()).expect("the status details were just encoded")
 }
 
@@ -71,8 +73,8 @@ pub(super) fn embedded_short(problem: &Problem) -> pb::Status {
 fn add_fields(details: &mut ErrorDetails, fields: &[FieldProblem]) {
     let mut remaining = FIELDS_BYTES_MAX;
     for problem in fields {
-        let field = cut(&problem.field, NAME_BYTES_MAX);
-        let description = cut(&problem.description, DESCRIPTION_BYTES_MAX);
+        let field = truncate(&problem.field, NAME_BYTES_MAX);
+        let description = truncate(&problem.description, DESCRIPTION_BYTES_MAX);
         let Some(left) = remaining.checked_sub(field.len() + description.len()) else { break };
         remaining = left;
         details.add_bad_request_violation(field, description);
@@ -88,15 +90,11 @@ fn retry_after(retry: Retry) -> Option<Duration> {
 
 /// Truncates a name or value that may come from the client.
 fn short(text: &str) -> String {
-    cut(text, NAME_BYTES_MAX).to_owned()
+    truncate(text, NAME_BYTES_MAX).to_owned()
 }
 
 fn description_of(text: &str) -> String {
-    cut(text, DESCRIPTION_BYTES_MAX).to_owned()
-}
-
-fn cut(text: &str, bytes_max: usize) -> &str {
-    &text[..text.floor_char_boundary(bytes_max)]
+    truncate(text, DESCRIPTION_BYTES_MAX).to_owned()
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ impl Problem {
 
     /// Returns the problem details object. Clients identify the problem by the extension member `reason`.
     pub(crate) fn to_json(&self) -> Value {
-        let truncated = |text: &str| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
+        let truncated = |text: &str| fanfare_api::truncate(text, TEXT_BYTES_MAX).to_owned();
         let status = self.http_status();
         let mut document = json!({
             "type": "about:blank",
