@@ -17,9 +17,9 @@ use axum::{
 use fanfare_api::{
     ETAG_FIELD, MethodExt, Route, Verb,
     json::MessageJson,
-    reflect::{DynamicMessage, Value},
+    reflect::{DynamicMessage, FieldDescriptor, Value},
 };
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderValue, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use prost::Message;
 use tonic::Status;
@@ -47,7 +47,13 @@ pub(crate) fn router(services: Router, gate: Gate) -> Router {
             Verb::Delete => MethodFilter::DELETE,
         };
         let path = route.path.clone();
-        let endpoint = Arc::new(Endpoint { route, services: services.clone(), gate: gate.clone() });
+        let endpoint = Arc::new(Endpoint {
+            grpc_uri: route.method.grpc_path().parse().expect("a method name is a valid path"),
+            query_fields: route.query_fields(),
+            route,
+            services: services.clone(),
+            gate: gate.clone(),
+        });
         router = router.route(&path, on(verb, |request| async move { endpoint.handle(request).await }));
     }
     router
@@ -55,6 +61,8 @@ pub(crate) fn router(services: Router, gate: Gate) -> Router {
 
 struct Endpoint {
     route: Route,
+    grpc_uri: Uri,
+    query_fields: Vec<Vec<FieldDescriptor>>,
     services: Router,
     gate: Gate,
 }
@@ -62,8 +70,8 @@ struct Endpoint {
 impl Endpoint {
     async fn handle(&self, request: Request) -> Result<Response, Problem> {
         let (mut parts, body) = request.into_parts();
-        let admission = self.gate.admit(&self.route.method.grpc_path(), &parts.headers).await?;
-        let message = request::decode(&self.route, &mut parts, body).await?;
+        let admission = self.gate.admit(self.grpc_uri.path(), &parts.headers).await?;
+        let message = request::decode(&self.route, &self.query_fields, &mut parts, body).await?;
         let response = self.call(&admission, &message).await;
         Ok(self.respond(response.map_err(|problem| request::rename_fields(&self.route, problem))?))
     }
@@ -73,7 +81,7 @@ impl Endpoint {
         let encoded = message.encode_to_vec();
         let length = u32::try_from(encoded.len()).expect("the size of the body is limited");
         let mut request = Request::new(Body::from([&[0][..], &length.to_be_bytes(), &encoded].concat()));
-        *request.uri_mut() = self.route.method.grpc_path().parse().expect("a method name is a valid path");
+        *request.uri_mut() = self.grpc_uri.clone();
         admission.attach(request.extensions_mut());
 
         let Ok(response) = self.services.clone().oneshot(request).await;

@@ -24,11 +24,16 @@ const MEDIA_TYPES: [&str; 3] =
 
 /// # Errors
 /// If any part of the request is unknown or invalid. Nothing is ignored.
-pub(super) async fn decode(route: &Route, parts: &mut Parts, body: Body) -> Result<DynamicMessage, Problem> {
+pub(super) async fn decode(
+    route: &Route,
+    query_fields: &[Vec<FieldDescriptor>],
+    parts: &mut Parts,
+    body: Body,
+) -> Result<DynamicMessage, Problem> {
     let body = body::read(parts, body, BODY_BYTES_MAX).await?;
     let mut message = decode_body(route, &parts.headers, &body)?;
     bind_path(route, parts, &mut message).await?;
-    bind_query(route, parts.uri.query().unwrap_or_default(), &mut message)?;
+    bind_query(route, query_fields, parts.uri.query().unwrap_or_default(), &mut message)?;
     bind_headers(route, &parts.headers, &mut message)?;
     Ok(message)
 }
@@ -137,8 +142,13 @@ async fn bind_path(route: &Route, parts: &mut Parts, message: &mut DynamicMessag
     Ok(())
 }
 
-fn bind_query(route: &Route, query: &str, message: &mut DynamicMessage) -> Result<(), Problem> {
-    let (known, mut seen) = (route.query_fields(), Vec::new());
+fn bind_query(
+    route: &Route,
+    known: &[Vec<FieldDescriptor>],
+    query: &str,
+    message: &mut DynamicMessage,
+) -> Result<(), Problem> {
+    let mut seen = Vec::new();
     for (name, text) in form_urlencoded::parse(query.as_bytes()) {
         let Some(chain) =
             fanfare_api::resolve(&route.method.input(), &name).filter(|chain| known.contains(chain))
