@@ -61,14 +61,13 @@ impl Gate {
         // A change made through another node may not have arrived yet. Publishing tolerates that for a short time, as
         // long as this node already has the key.
         let is_fast_path = permission == Some(Permission::PublishEvents) && self.authenticator.is_recent();
-        let tenant = match self.authenticate(headers) {
-            Ok(tenant) if is_fast_path => tenant,
-            _ => {
-                if !self.authenticator.is_current() {
-                    self.authenticator.ensure_linearizable().await?;
-                }
-                self.authenticate(headers)?
+        let tenant = if is_fast_path && let Ok(tenant) = self.authenticate(headers) {
+            tenant
+        } else {
+            if !self.authenticator.is_current() {
+                self.authenticator.ensure_linearizable().await?;
             }
+            self.authenticate(headers)?
         };
         let permission = permission.ok_or_else(|| Problem::route_unknown(path))?;
         check_role(tenant, permission, path)?;
