@@ -221,12 +221,8 @@ async fn delivery_settings_are_stored_updated_and_validated() {
         let update_mask = Some(prost_types::FieldMask { paths });
         let mut client = caller.sinks.clone();
         async move {
-            rpc(client.update_sink(UpdateSinkRequest {
-                id: sink.id.clone(),
-                sink: Some(sink),
-                update_mask,
-            }))
-            .await
+            rpc(client.update_sink(UpdateSinkRequest { id: sink.id.clone(), sink: Some(sink), update_mask }))
+                .await
         }
     };
     let slower = DeliverySettings { requests_per_second_max: 5, ..DeliverySettings::default() };

@@ -75,10 +75,8 @@ async fn an_account_neither_sees_nor_changes_objects_of_another() {
         .await
         .unwrap_err(),
         rpc(subscriptions.get_subscription(GetSubscriptionRequest { id: id.clone() })).await.unwrap_err(),
-        rpc(
-            subscriptions
-                .pause_subscription(PauseSubscriptionRequest { id: id.clone(), ..Default::default() }),
-        )
+        rpc(subscriptions
+            .pause_subscription(PauseSubscriptionRequest { id: id.clone(), ..Default::default() }))
         .await
         .unwrap_err(),
         rpc(subscriptions
