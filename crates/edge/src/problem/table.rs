@@ -322,9 +322,9 @@ mod tests {
                 Code::ResourceExhausted => *condition != Condition::DiskFull,
                 _ => true,
             };
-            assert_eq!((400..500).contains(&http_status), is_callers_fault, "{condition:?}");
-            let says_retry = matches!(http_status, 408 | 429 | 503);
-            if says_retry {
+            assert_eq!((400..500).contains(&http_status), is_client_error, "{condition:?}");
+            let implies_retry = matches!(http_status, 408 | 429 | 503);
+            if implies_retry {
                 let is_stopped = *condition == Condition::PartitionStopped;
                 assert_eq!(retry != Retry::Never, !is_stopped, "{condition:?}");
             }
