@@ -19,7 +19,7 @@ pub(super) struct SettledDeadLetters {
     pub(super) delivered: Vec<Offset>,
     /// The total for the whole page.
     pub(super) stayed: u64,
-    /// Not yet replicated.
+    /// The reason why the most recent dead letter stayed.
     pub(super) last_failure: Option<String>,
 }
 
@@ -48,6 +48,19 @@ impl Settled {
         let mut settled = self.settled.lock();
         let mut delivered = std::mem::take(&mut settled.delivered);
         delivered.sort_unstable();
-        SettledDeadLetters { delivered, stayed: settled.stayed, last_failure: settled.last_failure.take() }
+        SettledDeadLetters { delivered, stayed: settled.stayed, last_failure: settled.last_failure.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_failure_survives_a_progress_check() {
+        let settled = Settled::default();
+        settled.add_stayed("HTTP 400".to_owned());
+        drop(settled.take());
+        assert_eq!(settled.take().last_failure.as_deref(), Some("HTTP 400"));
     }
 }
