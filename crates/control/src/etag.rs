@@ -88,8 +88,10 @@ impl Resource for Sink {
         self.revision
     }
 
+    /// Excludes the settings, because a reader could test guesses at a secret against the hash. Every update advances
+    /// the update time.
     fn content(&self) -> Vec<u8> {
-        encoded(&Self { revision: 0, ..self.clone() })
+        encoded(&(self.id, self.updated))
     }
 }
 
@@ -116,9 +118,37 @@ fn encoded(content: &impl serde::Serialize) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use fanfare_catalog::EventTypeStatus;
-    use fanfare_model::Timestamp;
+    use fanfare_model::{AccountId, Secret, SinkConfig, SinkId, Timestamp};
 
     use super::*;
+
+    #[test]
+    fn sink_etag_does_not_depend_on_secrets() {
+        let etag = |password: &str, updated| {
+            let config = SinkConfig {
+                kind: "webhook".to_owned(),
+                format_version: 1,
+                visible: [].into(),
+                hidden: [("password".to_owned(), Secret::new(password.to_owned()))].into(),
+                host: None,
+                account_keys: None,
+            };
+            let sink = Sink {
+                id: SinkId::from_bytes([1; 16]),
+                account: AccountId::from_bytes([2; 16]),
+                name: None,
+                description: String::new(),
+                config,
+                delivery: Default::default(),
+                created: Timestamp(1),
+                updated: Timestamp(updated),
+                revision: 1,
+            };
+            sink.etag()
+        };
+        assert_eq!(etag("one", 1), etag("two", 1));
+        assert_ne!(etag("one", 1), etag("one", 2));
+    }
 
     #[test]
     fn etag_depends_only_on_the_resource() {

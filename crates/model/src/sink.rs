@@ -24,6 +24,14 @@ pub struct Sink {
     pub revision: u64,
 }
 
+impl Sink {
+    /// Returns the update time for a change made at `now`. It always advances, because the etag is derived from it.
+    #[must_use]
+    pub fn next_update_time(&self, now: Timestamp) -> Timestamp {
+        now.max(Timestamp(self.updated.0.saturating_add(1)))
+    }
+}
+
 /// The rate and retry settings of a sink. Unset values default to the node's configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -36,7 +44,7 @@ pub struct DeliverySettings {
     pub retry_initial_ms: Option<u64>,
     /// The maximum delay between two attempts to deliver an event.
     pub retry_max_ms: Option<u64>,
-    /// The number of attempts before an event that fails while others succeed is dead-lettered.
+    /// The number of failed attempts after which an event is dead-lettered, provided that other events succeed.
     pub attempts_max: Option<u32>,
     /// The requested timeout. Use [`Self::timeout`] for the effective one.
     pub timeout_ms: Option<u64>,

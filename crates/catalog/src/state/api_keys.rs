@@ -75,10 +75,11 @@ impl Draft<'_> {
 
     /// Updates the sinks that sign with the account's key after that key has changed.
     fn sign_webhooks(&mut self, account: AccountId) -> Result<(), ChangeError> {
-        let (updated, revision) = (self.now, self.revision());
+        let revision = self.revision();
         let view = self.account(account)?;
         let resigned = view.sinks.values().filter_map(|sink| {
             let config = with_account_keys(view, sink.config.clone(), self.now);
+            let updated = sink.next_update_time(self.now);
             (config != sink.config).then(|| Sink { config, updated, revision, ..(**sink).clone() })
         });
         let resigned: Vec<_> = resigned.collect();
@@ -144,14 +145,15 @@ impl Draft<'_> {
     }
 }
 
-/// Returns the key that signs the account's webhooks, or that will once its predecessor expires.
+/// Returns the account's newest unrevoked signing key. During a rotation, it starts signing only when its predecessor
+/// expires.
 fn signing_key(view: &AccountView) -> Option<&Arc<ApiKey>> {
     let signs = |key: &&Arc<ApiKey>| key.signing_secret.is_some() && key.revoked.is_none();
     view.keys.values().filter(signs).filter(|key| key.successor.is_none()).max_by_key(|key| key.revision)
 }
 
-/// Fills in the account's signing keys if the sink uses them. The old key signs until a rotation ends, which gives receivers
-/// time to switch to the new one.
+/// Fills in the account's signing keys if the sink uses them. The old key signs until a rotation ends, which gives
+/// receivers time to switch to the new one.
 pub(super) fn with_account_keys(view: &AccountView, mut config: SinkConfig, now: Timestamp) -> SinkConfig {
     if let Some(keys) = &mut config.account_keys {
         let newest = signing_key(view);

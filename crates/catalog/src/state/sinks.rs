@@ -47,9 +47,9 @@ impl Draft<'_> {
             return Err(ChangeError::invalid("sink.kind", problem));
         }
         check(self.account(account)?, id, &spec)?;
-        let (created, updated, revision) = (old.created, self.now, self.revision());
+        let (created, updated, revision) = (old.created, old.next_update_time(self.now), self.revision());
         let NewSink { name, description, config, delivery } = spec;
-        let config = with_account_keys(self.account(account)?, config, updated);
+        let config = with_account_keys(self.account(account)?, config, self.now);
         self.put_sink(Sink { id, account, name, description, config, delivery, created, updated, revision })
     }
 
