@@ -35,7 +35,7 @@ pub(crate) fn flip(disk: &MemoryFileSystem, rng: &SharedRng, last_end: &End) -> 
 }
 
 /// Corrupts the header of a random event partition's newest segment, which the node detects at startup. Returns the
-/// partition, or `None` if it has no events yet.
+/// partition, or `None` if nothing has been written to it yet.
 pub(crate) fn break_newest(disk: &MemoryFileSystem, rng: &SharedRng) -> Option<u16> {
     let partition = u16::try_from(rng.below(PARTITIONS.into())).expect("few partitions");
     let is_begun = |path: &PathBuf| {

@@ -104,8 +104,7 @@ impl Incarnation {
             IncarnationResult { end, elapsed_us, lost_synced_data: false, is_orderly: false }
         });
         end_at_panic(&world, &power);
-        // A panicking task shuts down the runtime, just as the real binary would abort. Panics after the power is off
-        // are ignored.
+        // The panic hook exits while the power is on, so only a panic after the power is off is caught here.
         let mut result =
             catch_unwind(AssertUnwindSafe(|| runtime.block_on(execution.0))).unwrap_or_else(|_| {
                 let end = End::Exit("it panicked".to_owned());

@@ -142,7 +142,7 @@ impl Oracle {
         self.offsets.end(partition)
     }
 
-    /// Checks what all accounts read from a partition, starting at `log_start`. It must cover every offset in `whole`.
+    /// Checks the events read from a partition: none may be below `log_start`, and together they must cover `whole`.
     pub(crate) fn read(&mut self, partition: u16, log_start: u64, whole: Range<u64>, events: &[SeenEvent]) {
         for event in events {
             let position = (partition, event.offset);

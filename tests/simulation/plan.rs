@@ -15,7 +15,7 @@ pub(crate) struct IncarnationPlan {
     receiver_modes: &'static [ReceiverMode],
     /// When and how the incarnation ends. `None` for the last incarnation, which ends when everything is settled.
     pub(crate) end_after_ms: Option<(u64, End)>,
-    /// Ends the incarnation earlier if the disk reaches this moment first.
+    /// Ends the incarnation earlier if the disk reaches this crash point first.
     end_at: Option<(CrashPoint, End)>,
     disk_fault: Option<DiskFault>,
     /// The time after which a full disk has free space again.

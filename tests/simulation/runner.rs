@@ -123,7 +123,7 @@ fn output(mut command: Command) -> Output {
         let (ended, _) =
             changed.wait_timeout_while(ended, REAL_TIME_MAX, |ended| !*ended).expect("no thread panics");
         if !*ended {
-            // Even if the child has just exited, it has not been reaped, so its PID cannot have been reused.
+            // Ignore errors, because the child may have just exited.
             drop(Command::new("kill").args(["-9", &id]).status());
         }
     });

@@ -79,7 +79,8 @@ impl Producers {
         Self::start_with_delay(Duration::ZERO, 1, count, event_type, clients)
     }
 
-    /// Like [`Self::start`], but sends `batch_events` keys per request and waits for `rest` between requests.
+    /// Like [`Self::start`], but sends `batch_events` events per request, one per key, and pauses for `rest` between
+    /// batches.
     #[must_use]
     pub fn start_with_delay(
         rest: Duration,

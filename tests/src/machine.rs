@@ -1,4 +1,4 @@
-//! Three virtual machines on one host, each with its own network namespace, file system and node. The test runs in a
+//! Three simulated machines on one host, each with its own network namespace, file system and node. The test runs in a
 //! fourth namespace, which a bridge connects to the others. None of them has an uplink.
 
 mod volume;

@@ -102,7 +102,7 @@ pub(crate) struct DueError {
 }
 
 /// Aggregates repeated errors. A group is reported on its 1st, 10th, 100th error and so on, and every 20 minutes if it
-/// has new errors. It is removed after 20 minutes without an error.
+/// has new errors. It is removed if no error occurs within 20 minutes of its last report.
 #[derive(Default)]
 pub(crate) struct ErrorGroups {
     groups: BTreeMap<ErrorKey, ErrorGroup>,

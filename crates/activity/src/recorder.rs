@@ -1,4 +1,4 @@
-//! The handle through which delivery records attempts and errors. It only ever blocks on its own short-lived locks.
+//! Buffers delivery attempts and errors for the writer. Recording blocks only on short-lived locks.
 
 use std::{sync::Arc, time::Duration};
 

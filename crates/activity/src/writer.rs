@@ -37,8 +37,7 @@ pub struct ActivityWriter {
 }
 
 impl ActivityWriter {
-    /// Writes records and enforces the retention of their streams until `stop` is cancelled, then writes the remaining records.
-    /// Writes records until `stop` is cancelled, then flushes once more.
+    /// Writes records and enforces the retention of their streams until `stop` is cancelled, then flushes once more.
     pub async fn run(self, stop: CancellationToken) {
         let retention = [AttemptRecord::STREAM, ErrorRecord::STREAM, AuditRecord::STREAM]
             .map(|stream| self.directory.clone().enforce_retention(stream, RETENTION_CHECK_INTERVAL));

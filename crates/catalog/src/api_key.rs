@@ -102,7 +102,7 @@ impl fmt::Debug for ApiKey {
 /// Returns the HMAC-SHA-256 of the key's id, keyed with the SHA-256 `digest` of its secret. The hash is not valid for
 /// any other id.
 pub(crate) fn keyed_hash(id: KeyId, digest: &[u8; 32]) -> [u8; 32] {
-    let mut hmac = Hmac::<Sha256>::new_from_slice(digest).expect("HMAC takes a key of any length");
+    let mut hmac = Hmac::<Sha256>::new_from_slice(digest).expect("HMAC accepts a key of any length");
     hmac.update(id.as_bytes());
     hmac.finalize().into_bytes().into()
 }

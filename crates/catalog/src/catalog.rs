@@ -117,8 +117,8 @@ impl Catalog {
     /// corrupt.
     ///
     /// # Errors
-    /// Fails if the log or the group cannot be opened, a single node does not become leader in time, or `storage` is
-    /// not writable.
+    /// Fails if the log or the group cannot be opened, re-encryption fails, a single node does not become leader in
+    /// time, `storage` is not writable, or this node cannot be registered.
     pub async fn open(host: &Host, storage: ViewStorage, options: CatalogOptions) -> Result<Self, OpenError> {
         let environment = host.environment().clone();
         let identity = host.store().identity();
@@ -231,7 +231,8 @@ impl Catalog {
         self.with_conditions(tenant, |conditions| conditions.request = Some(request))
     }
 
-    /// Returns a handle that deletes, pauses or resumes an object only if it is at `revision`.
+    /// Returns a handle that changes an object only if it is at `revision`. The `update_*` methods ignore this, because
+    /// they take the expected revision as an argument.
     #[must_use]
     pub fn expecting(&self, tenant: Tenant, revision: u64) -> Self {
         self.with_conditions(tenant, |conditions| conditions.expected_revision = Some(revision))
@@ -277,7 +278,7 @@ impl Catalog {
         &self.shared.report
     }
 
-    /// Stops the group and flushes the stored view.
+    /// Hands over leadership, stops the group and flushes the stored view.
     pub async fn shutdown(&self) {
         let Shared { changes, tasks, stop, .. } = &*self.shared;
         let drained = members::replicas_on(&self.view().cluster.drained);
@@ -313,7 +314,7 @@ impl Catalog {
         self.shared.changes.group.offer_leadership(ReplicaId(to.0)).await
     }
 
-    /// Returns the state of this node's replica in the catalog's group.
+    /// Subscribes to this node's role in the catalog's group.
     #[must_use]
     pub fn role(&self) -> watch::Receiver<Role> {
         self.shared.changes.group.role()

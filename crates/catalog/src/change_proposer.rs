@@ -117,7 +117,7 @@ impl ChangeProposer {
         self.group.read(|machine| machine.reply_to(index)).unwrap_or(Err(ChangeError::Unknown))
     }
 
-    /// Proposes the changes that other nodes forward to this one, until `stop`.
+    /// Proposes the changes that other nodes forward to this one, until `stop` is cancelled.
     pub(crate) async fn serve(
         self,
         mut requests: mpsc::Receiver<ForwardedRequest>,

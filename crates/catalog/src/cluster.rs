@@ -154,7 +154,7 @@ impl ClusterView {
         self.format_version <= FORMAT_VERSION
     }
 
-    /// Returns the node with the given data directory.
+    /// Returns the node whose data directory has this incarnation.
     #[must_use]
     pub fn broker_of(&self, incarnation: [u8; 16]) -> Option<&Broker> {
         self.brokers.values().find(|broker| broker.incarnation == incarnation)

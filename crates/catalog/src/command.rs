@@ -39,13 +39,13 @@ pub(crate) struct Command {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Conditions {
     pub(crate) account: AccountId,
-    /// The expected revision of the object to delete, pause or resume. `None` matches any.
+    /// The expected revision of the object, for changes that do not carry their own. `None` matches any.
     pub(crate) expected_revision: Option<u64>,
     /// Makes the request idempotent.
     pub(crate) request: Option<RequestId>,
 }
 
-/// The kinds of changes.
+/// A change to the catalog.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum Change {
@@ -201,7 +201,8 @@ impl Change {
     /// Returns the newest feature that a node needs in order to apply this change.
     ///
     /// Do not add wildcard arms: a new kind of change or stream must not compile until it has a feature. A new
-    /// field needs an arm too, and must be omitted from the JSON while it is unset, because nodes reject unknown fields.
+    /// field needs an arm too, and must be omitted from the JSON while it is unset, because nodes reject unknown
+    /// fields.
     fn requires(&self) -> Feature {
         match self {
             Self::AssignReplicas { partitions, .. } | Self::RemoveReplicas { partitions, .. } => partitions

@@ -1,7 +1,7 @@
 //! Encryption at rest. The catalog's files contain secrets, so they are encrypted with a key that is stored separately.
 //!
 //! ```text
-//! encrypted  version u8 = 1 | id of the key [4] | nonce [12] | ChaCha20-Poly1305 (RFC 8439) of the text | tag [16]
+//! encrypted  version u8 = 1 | key ID [4] | nonce [12] | ChaCha20-Poly1305 (RFC 8439) of the text | tag [16]
 //! ```
 //! Plaintext is JSON and starts with `{`. Both forms can be read, so encryption can be enabled on an existing
 //! directory.

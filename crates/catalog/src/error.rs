@@ -27,7 +27,7 @@ pub enum ChangeError {
     RequestReused { id: String },
     #[error("{kind} {name} is used by {by}")]
     InUse { kind: ObjectKind, name: String, by: String },
-    /// Without an operator key, nobody could create another one.
+    /// Only an operator can create operator keys, so one permanent operator key must remain.
     #[error("key {id} is the last operator key that does not expire: create another one first")]
     LastOperatorKey { id: KeyId },
     /// At least one node must remain undrained.
@@ -113,8 +113,7 @@ pub enum OpenError {
     Log(#[source] fanfare_log::OpenError),
     #[error("re-encrypt the catalog's files")]
     Reencryption(#[source] io::Error),
-    /// The group failed during startup. `reason` identifies the entry and the remedy. It is empty after a disk failure,
-    /// which is reported in the node's log.
+    /// The group failed during startup. `reason` gives the cause and the remedy, or refers to the node's log.
     #[error("open the catalog: its Raft group failed: {reason}")]
     Failed { reason: String },
     #[error("open the catalog: no leader within {waited_s} s")]

@@ -17,7 +17,8 @@ pub(crate) fn replicas_on(brokers: &BTreeSet<BrokerId>) -> BTreeSet<ReplicaId> {
     brokers.iter().map(|broker| ReplicaId(broker.0)).collect()
 }
 
-/// Keeps the group's membership in sync with the nodes in the view while this node is the leader. Runs until `stop`.
+/// Keeps the group's membership in sync with the nodes in the view while this node is the leader. Runs until `stop` is
+/// cancelled.
 pub(crate) async fn follow_brokers(
     group: Group<Machine>,
     mut views: watch::Receiver<Arc<View>>,
@@ -40,8 +41,8 @@ pub(crate) async fn follow_brokers(
     }
 }
 
-/// Returns the desired membership, or `None` until all initial members have registered. They are members from
-/// bootstrap.
+/// Returns the desired membership, or `None` if the group should keep its current members: no node has been replaced,
+/// or some initial members have not registered yet.
 fn wanted(cluster: &ClusterView, voters: usize) -> Option<Vec<Member>> {
     if cluster.replaced.is_empty() || cluster.brokers.len() < voters.min(3) {
         return None;

@@ -36,7 +36,8 @@ fn looks_like_id(text: &str) -> bool {
     })
 }
 
-/// Checks the optional name of a sink or subscription. `taken` yields the names of the account's other objects of that kind.
+/// Checks the optional name of a sink or subscription. `taken` yields the names of the account's other objects of that
+/// kind.
 pub(crate) fn check_unique_name<'a>(
     kind: ObjectKind,
     name: Option<&str>,

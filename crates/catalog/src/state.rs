@@ -100,7 +100,7 @@ impl State {
         self.applied.map_or(0, |position| position.index)
     }
 
-    /// Returns the SHA-256 of the encoded state. Replicas that applied the same commands have the same digest.
+    /// Returns the SHA-256 digest of the encoded state. Replicas that applied the same commands have the same digest.
     #[cfg(test)]
     pub(crate) fn hash(&self) -> [u8; 32] {
         <sha2::Sha256 as sha2::Digest>::digest(self.encode()).into()
@@ -114,7 +114,7 @@ struct Draft<'a> {
     index: u64,
     view: &'a mut View,
     changed: bool,
-    /// The expected revision of the object to delete, pause or resume. `None` matches any.
+    /// The expected revision of the object, for changes that do not carry their own. `None` matches any.
     expected_revision: Option<u64>,
 }
 

@@ -20,7 +20,7 @@ impl NewSubscription {
     pub const TYPES_MAX: usize = 100;
 }
 
-/// Replaces a sink's description, configuration and delivery settings. The kind cannot change.
+/// An update that replaces a sink's name, description, configuration and delivery settings. The kind cannot change.
 #[derive(Clone, Debug)]
 pub struct SinkChange {
     /// The complete new sink, including secrets.

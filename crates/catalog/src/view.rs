@@ -94,13 +94,13 @@ impl AccountView {
     }
 }
 
-/// An immutable, shared snapshot of the catalog at one revision. A change copies at most one account's maps.
+/// An immutable, shared snapshot of the catalog at one revision. Successive views share unchanged accounts and objects.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct View {
     /// Increases with every applied change.
     pub revision: u64,
     pub accounts: BTreeMap<AccountId, Arc<AccountView>>,
-    /// The keys of all accounts.
+    /// The account that owns each key.
     pub keys: Arc<BTreeMap<KeyId, AccountId>>,
     pub cluster: Arc<ClusterView>,
 }

@@ -58,7 +58,7 @@ pub(crate) fn parse_proto_duration(text: &str) -> Result<prost_types::Duration, 
 
 /// Parses an RFC 3339 time, or a duration before now such as `1h` or `1h ago`.
 pub(crate) fn parse_time(text: &str) -> Result<prost_types::Timestamp, String> {
-    // A bare `0` looks like an offset, so it must not silently mean now.
+    // A bare `0` looks like a log offset, so it must not silently mean now.
     let age = parse_duration(text.trim_end_matches(" ago")).ok().filter(|_| text != "0");
     let time = age.map_or_else(|| text.parse(), |age| Timestamp::now().checked_sub(age));
     time.map(|time| std::time::SystemTime::from(time).into())

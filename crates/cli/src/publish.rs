@@ -288,7 +288,7 @@ impl<'a> PublishSession<'a> {
             }
             Err(error) => {
                 let failure = Failure::from_status(&format!("publish {}", self.arguments.event_type), &error);
-                // A retryable error means that the retries timed out. With --count, all events would fail alike.
+                // A retryable error means that the retries timed out. With --count, all events would fail the same way.
                 let is_retry_exhausted = error.get_details_retry_info().is_some();
                 let is_repeat = self.arguments.count.is_some();
                 if is_repeat {
@@ -407,7 +407,7 @@ fn not_json(error: &serde_json::Error, arguments: &PublishArguments) -> Failure 
     Failure::usage(format!("the data is not valid JSON: {error}"), hint)
 }
 
-/// The publish response, plus the event id, which the CLI may have generated.
+/// The publish response, plus the event ID, which the CLI may have generated.
 #[derive(Serialize)]
 struct Published<'a> {
     id: &'a str,

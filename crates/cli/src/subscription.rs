@@ -118,7 +118,7 @@ impl FromStr for TypeArgument {
     }
 }
 
-/// Formats the subscription's selectors in `--type` syntax.
+/// Formats the subscription's selectors as a comma-separated list, with `@VERSION` after each pinned type.
 fn subscribed_types(subscription: &v1::Subscription) -> String {
     let types = subscription.selectors.iter().map(|selector| match selector.version {
         Some(Version::SchemaVersion(version)) => format!("{}@{version}", selector.r#type),

@@ -1,6 +1,6 @@
 //! The Rust client for Fanfare. A [`Client`] holds one connection to a node and one account's API key.
 //!
-//! Clients are cheap to clone, and clones share the connection. Every unary call has a deadline.
+//! Clients are cheap to clone, and clones share the connection. [`Client::request`] gives a unary call its deadline.
 //!
 //! Any node in a cluster can serve any call. A client with several addresses fails over when its node goes down, and
 //! moves its publish streams to the partition leader.

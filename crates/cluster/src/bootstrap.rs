@@ -7,8 +7,8 @@
 //! Node 1 generates the cluster id and the others adopt it. A node opens no Raft group before it is `Bootstrapped`, so
 //! losing a data directory before then is harmless.
 //!
-//! A node that is `Empty` while another is `Bootstrapped` has lost its data. It may have voted already, so it cannot rejoin
-//! under its old id. It waits until an operator registers it as a replacement node.
+//! A node that is `Empty` while another is `Bootstrapped` has lost its data. It may have voted already, so it cannot
+//! rejoin under its old id. It waits until an operator registers it as a replacement node.
 
 mod plan;
 

@@ -115,7 +115,7 @@ impl Directory {
         let role = local.role();
         let recovered = async {
             loop {
-                // Return a failed replica as it is. Using it reports the failure.
+                // Do not wait for a failed replica. The caller gets the error when it uses the replica.
                 if *role.borrow() == Role::Failed || local.ensure_linearizable().await {
                     return;
                 }
@@ -159,8 +159,8 @@ impl Directory {
         }
     }
 
-    /// Trims the partitions of `stream` that this node leads to their retention limits, once per `check_interval`. Runs until
-    /// the future is dropped.
+    /// Trims the partitions of `stream` that this node leads to their retention limits, once per `check_interval`. Runs
+    /// until the future is dropped.
     ///
     /// Do not use this for [`Stream::Events`]: subscriptions must settle events before they can be trimmed.
     pub async fn enforce_retention(self, stream: Stream, check_interval: Duration) {

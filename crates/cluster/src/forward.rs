@@ -1,5 +1,4 @@
-//! The interface for appending to partitions on other nodes. The composition root implements it with the node's peer
-//! connections.
+//! The interface for appending to partitions on other nodes.
 
 use fanfare_model::{BrokerId, PartitionId};
 use fanfare_partition::{AppendError, Appended, RecordBatch};
@@ -10,19 +9,20 @@ use futures_util::future::BoxFuture;
 pub struct RemoteAppend {
     pub partition: PartitionId,
     pub leader: BrokerId,
-    /// Address of the leader for its peers.
+    /// The leader's peer address.
     pub address: String,
     pub batch: RecordBatch,
 }
 
-/// Appends at other brokers.
+/// A client that forwards appends to other nodes.
 pub trait AppendForwarder: Send + Sync + 'static {
     /// Resolves when the leader has committed or rejected the batch. [`AppendError::NotLeader`] means that nothing
     /// was appended, including when the leader is unreachable. A lost response yields [`AppendError::Unknown`].
     fn append(&self, append: RemoteAppend) -> BoxFuture<'static, Result<Appended, AppendError>>;
 }
 
-/// The forwarder for a node without peers. It appends nothing, and a retry may find the partition locally.
+/// The forwarder for a node that hosts every partition. It rejects all appends, and a retry may find the partition
+/// locally.
 pub struct NoForwarder;
 
 impl AppendForwarder for NoForwarder {

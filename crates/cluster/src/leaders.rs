@@ -141,7 +141,7 @@ fn wanted_leader(cluster: &ClusterView, partition: PartitionId) -> Option<Placed
     Some(*may_lead[other])
 }
 
-/// Returns the replicas that are eligible to lead a partition, starting with the preferred one.
+/// Returns the replicas that are eligible to lead a partition, starting with [`wanted_leader`].
 fn successors(cluster: &ClusterView, partition: PartitionId) -> Vec<PlacedReplica> {
     let wanted = wanted_leader(cluster, partition);
     let is_other = |placed: &&PlacedReplica| {

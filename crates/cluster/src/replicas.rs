@@ -209,8 +209,8 @@ async fn upgrade_if_safe(parts: &ReplicasParts) -> Result<(), ChangeError> {
     Ok(())
 }
 
-/// Places the missing replicas of the configured streams. Several nodes may do this concurrently: a replica that another
-/// node has already placed is left unchanged.
+/// Places the missing replicas of the configured streams. Several nodes may do this concurrently: a replica that
+/// another node has already placed is left unchanged.
 async fn place_missing(parts: &ReplicasParts) -> Result<(), ChangeError> {
     let cluster = parts.catalog.view().cluster.clone();
     let streams: Vec<_> = parts.streams.iter().map(|stream| (stream.stream, stream.partitions)).collect();

@@ -38,7 +38,8 @@ impl Control {
     /// to parent subscriptions that include subaccounts.
     ///
     /// # Errors
-    /// Fails if the account is not accessible, is the tenant's own, or has subaccounts or a valid operator key.
+    /// Fails if the account is not accessible, is the tenant's own, has subaccounts or a valid operator key, or owns
+    /// the system types.
     pub async fn delete_account(&self, tenant: Tenant, id: &str) -> Result<(), ControlError> {
         let id = self.account_id(tenant, "id", id)?;
         if id == tenant.account() {

@@ -115,7 +115,7 @@ impl Control {
     ///
     /// # Errors
     /// Fails if `etag` does not match, or if the key does not exist, is more privileged than the tenant, or is the last
-    /// operator key.
+    /// operator key that does not expire.
     pub async fn revoke_api_key(
         &self,
         tenant: Tenant,

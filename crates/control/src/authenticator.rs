@@ -26,7 +26,7 @@ impl Authenticator {
     }
 
     /// Returns the tenant for a username and password: either a key ID and its secret, or an account ID and any of its
-    /// keys. The secret may be given with or without the key's prefix.
+    /// keys. With a key ID, the password may be the full key or only its secret.
     #[must_use]
     pub fn authenticate_user(&self, user: &str, password: &str) -> Option<Tenant> {
         if let Ok(id) = user.parse::<KeyId>() {

@@ -104,8 +104,8 @@ impl Control {
         Ok(self.catalog_at(tenant, etag, &*stored)?.delete_event_type(tenant, name).await?)
     }
 
-    /// Checks that the tenant may change system event types and their schemas. These affect every account, so only operators
-    /// of the owning account may change them.
+    /// Checks that the tenant may change system event types and their schemas. These affect every account, so only
+    /// operators of the owning account may change them.
     pub(crate) fn check_system_change(&self, tenant: Tenant) -> Result<(), ControlError> {
         let is_owner = self.account(tenant)?.system.owner.is_none_or(|owner| owner == tenant.account());
         if is_owner && tenant.role() == Role::Operator { Ok(()) } else { Err(ControlError::SystemType) }

@@ -2,8 +2,8 @@
 //!
 //! There is one module per resource. Each function validates the fields that the catalog does not, and returns typed
 //! errors. Protocol layers convert requests, results and [`ControlError`] to their own types. Every object is accessed
-//! through an authenticated [`Tenant`]. A secret is returned only by the request that created it and by retries of that
-//! request.
+//! through an authenticated [`Tenant`]. A generated secret is returned only by the request that created it. A retry of
+//! that request returns a sink's secret again, but never an API key's.
 
 mod authenticator;
 mod control;

@@ -37,7 +37,7 @@ impl<K> ListRequest<K> {
         self.page(both.into_iter().map(|(key, item)| (key.clone(), item.clone())))
     }
 
-    /// Returns a page of `items`, which must start after `after`.
+    /// Returns a page of `items`, which must be sorted by key and start after the previous page.
     pub(crate) fn page<T>(&self, items: impl Iterator<Item = (K, T)>) -> Listed<T, K> {
         let mut items = items.peekable();
         let mut page = Vec::new();

@@ -42,8 +42,9 @@ impl Control {
 
     /// Resolves an account ID or name. An account that the tenant may not access is reported as missing.
     ///
-    /// A name matches the tenant's own account, its subaccounts and, for operators, all top-level accounts. It never matches
-    /// another account's subaccount: its owner chooses that name, and could use it to capture an operator's request.
+    /// A name matches the tenant's own account, its subaccounts and, for operators, all top-level accounts. It never
+    /// matches another account's subaccount: its owner chooses that name, and could use it to capture an operator's
+    /// request.
     pub(crate) fn account_id(
         &self,
         tenant: Tenant,

@@ -56,7 +56,7 @@ impl Control {
             if !self.catalog.is_repeat() {
                 self.check_compatibility(tenant, &stored, document).await?;
             }
-            // Fail if another version was added concurrently, because this document was not checked against it.
+            // Retry if another version was added concurrently, because this document was not checked against it.
             let catalog = self.catalog.expecting(tenant, rounds.expected(&*stored)?);
             match catalog.create_schema_version(tenant, id, document).await {
                 Err(error) if rounds.should_retry(&error) => {}
@@ -179,8 +179,8 @@ impl Control {
         Ok(self.environment.run_blocking(move || fanfare_json_schema::compile(&document).map(drop)).await?)
     }
 
-    /// Returns up to 10,000 subscriptions that select an event type validated by the schema. For a system schema, this includes
-    /// the subscriptions of all accounts.
+    /// Returns up to 10,000 subscriptions that select an event type validated by the schema. For a system schema, this
+    /// includes the subscriptions of all accounts.
     ///
     /// # Errors
     /// Fails if the account has been deleted.
@@ -210,7 +210,8 @@ impl Control {
         Ok(touched)
     }
 
-    /// Returns the document of a schema version in any account, or `None` if it does not exist. Requires no authentication.
+    /// Returns the document of a schema version in any account, or `None` if it does not exist. Requires no
+    /// authentication.
     #[must_use]
     pub fn schema_document(&self, account_id: &str, schema_id: &str, number: u32) -> Option<Arc<str>> {
         let view = self.catalog.view();

@@ -50,7 +50,8 @@ impl Control {
     }
 
     /// Returns which secrets the response may contain, given the sink that this handle created or rotated. A retry
-    /// returns the current sink, whose secret may belong to a later request, so it reveals nothing if the sink has changed.
+    /// returns the current sink, whose secret may belong to a later request, so it reveals nothing if the sink has
+    /// changed.
     #[must_use]
     pub fn revealable_secrets(&self, sink: &Sink) -> Reveal {
         if self.catalog.request_wrote(sink.revision) { Reveal::GeneratedSecrets } else { Reveal::Nothing }
@@ -76,8 +77,8 @@ impl Control {
         Ok(request.page(sinks.map(|(id, sink)| (*id, sink.clone()))))
     }
 
-    /// Updates a sink. `change` receives the stored sink and its settings, including secrets, and returns the new settings.
-    /// The kind cannot change. If `etag` is not empty, it must match the stored sink.
+    /// Updates a sink. `change` receives the stored sink and its settings, including secrets, and returns the new
+    /// settings. The kind cannot change. If `etag` is not empty, it must match the stored sink.
     ///
     /// # Errors
     /// Fails if a field or the sink configuration is invalid, the sink does not exist, or the catalog rejects the
@@ -110,7 +111,7 @@ impl Control {
     }
 
     /// # Errors
-    /// Fails if the sink does not exist or is in use, or the catalog rejects the change.
+    /// Fails if the sink does not exist or is in use, `etag` does not match, or the catalog rejects the change.
     pub async fn delete_sink(&self, tenant: Tenant, id: &str, etag: &str) -> Result<(), ControlError> {
         let stored = self.sink(tenant, id)?;
         Ok(self.catalog_at(tenant, etag, &*stored)?.delete_sink(tenant, stored.id).await?)
@@ -158,8 +159,8 @@ impl Control {
         }
     }
 
-    /// Makes one attempt to deliver a test event to a sink, bypassing the log and all subscriptions. `event` receives a random
-    /// test ID and returns a protobuf-encoded CloudEvent.
+    /// Makes one attempt to deliver a test event to a sink, bypassing the log and all subscriptions. `event` receives a
+    /// random test ID and returns a protobuf-encoded CloudEvent.
     ///
     /// # Errors
     /// Fails if the sink does not exist or the receiver does not accept the event.

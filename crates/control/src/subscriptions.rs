@@ -104,7 +104,8 @@ impl Control {
         Ok(self.in_effect(created).await)
     }
 
-    /// Rejects invalid start positions. A retried request skips the check, because the log may have moved on.
+    /// Rejects invalid start positions. A retried request skips the offset check, because the log may have been trimmed
+    /// since the first attempt.
     async fn check_start(
         &self,
         tenant: Tenant,
@@ -169,7 +170,8 @@ impl Control {
     /// empty, it must match the stored subscription.
     ///
     /// # Errors
-    /// Fails like [`Self::create_subscription`], or if the subscription does not exist.
+    /// Fails if a field is invalid, the subscription does not exist, `etag` does not match, or the catalog rejects the
+    /// change.
     pub async fn update_subscription(
         &self,
         tenant: Tenant,
@@ -270,8 +272,8 @@ fn new_subscription(account: &AccountView, sink: SinkId, settings: SubscriptionS
     NewSubscription { name, description, sink, types, includes_subaccounts, drains_old_sink }
 }
 
-/// Rejects a wildcard that newly matches a type that could not be selected by name. The catalog cannot enforce this,
-/// because its log may already contain such wildcards.
+/// Rejects a wildcard that newly matches a type that is restricted or not allowed for the sink's kind. The catalog
+/// cannot enforce this, because its log may already contain such wildcards.
 fn check_wildcards(
     account: &AccountView,
     new: &NewSubscription,

@@ -1,6 +1,6 @@
 //! One request to a sink. Live deliveries and redrives both send through [`Attempt::send`].
 //!
-//! The caller selects the events, acquires the sink permit and acts on the outcomes. Everything in between is here: the
+//! The caller selects the events, acquires the sink permit and acts on the outcomes. This module handles the rest: the
 //! request's memory, the leader lease, the sink's delivery profile, the metrics and the attempt log.
 
 use fanfare_activity::{DeliveryRoute, SinkRequest};
@@ -21,8 +21,8 @@ use crate::{
 pub(crate) enum Origin {
     /// The subscription matched the events and has not settled them yet.
     Live,
-    /// A user asked to send the events again. Their age is irrelevant, so the profile's age limit does not apply and they
-    /// are left out of the delivery latency histogram.
+    /// A user asked to send the events again. Their age is irrelevant, so the profile's age limit does not apply and
+    /// they are left out of the delivery latency histogram.
     Resend,
 }
 
@@ -43,8 +43,8 @@ pub(crate) struct Attempt<'a> {
 impl Attempt<'_> {
     /// Sends the events and returns one outcome per event, in order.
     ///
-    /// The request may have to wait for memory and for a connection, so `is_wanted` and the lease are checked right before
-    /// it is sent. If either check fails, nothing is sent and the outcomes are [`Outcome::Withheld`].
+    /// The request may have to wait for memory and for a connection, so `is_wanted` and the lease are checked right
+    /// before it is sent. If either check fails, nothing is sent and the outcomes are [`Outcome::Withheld`].
     ///
     /// # Panics
     /// Panics if the sink could not be opened. Callers must check that before they acquire a permit.
@@ -85,7 +85,7 @@ pub(crate) fn size_violation(event: &[u8], capabilities: Capabilities) -> Option
     (size > limit).then(|| format!("the event is {size} bytes, but the sink accepts at most {limit} bytes"))
 }
 
-/// A change of a sink's circuit breaker, caused by the outcome of an attempt.
+/// A state change in a sink's circuit breaker, caused by the outcome of an attempt.
 pub(crate) struct OutageChange<'a> {
     pub(crate) before: Option<Outage>,
     pub(crate) after: Option<Outage>,

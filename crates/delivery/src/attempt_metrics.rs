@@ -37,8 +37,8 @@ impl AttemptMetrics {
         .map(|(name, count)| (name, count.load(Ordering::Relaxed)))
     }
 
-    /// Records the outcomes of one request. A delivered event that comes with an append time is added to the latency histogram.
-    /// `now` is the current time on the partition's clock.
+    /// Records the outcomes of one request. A delivered event that comes with an append time is added to the latency
+    /// histogram. `now` is the current time on the partition's clock.
     pub(crate) fn record<'a>(
         &self,
         took: Duration,

@@ -207,7 +207,7 @@ impl BacklogReader<'_> {
     }
 }
 
-/// Applies the subscription's filter to the events of a chunk.
+/// Returns the chunk's events. If the subscription includes subaccounts, each event is tagged with its account.
 fn events_of<'a>(
     chunk: &'a ReadChunk,
     filters: &'a FilterHistory,

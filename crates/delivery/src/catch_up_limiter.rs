@@ -27,7 +27,7 @@ const ATTEMPTS_MAX: u32 = 256;
 const CATCH_UP_MAX_S: u64 = 3_600;
 /// Time between two measurements of progress.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
-/// Upper bound of [`ProgressFloor::min_concurrency`].
+/// The upper bound for [`ProgressFloor::min_concurrency`].
 const MIN_CONCURRENCY_MAX: usize = 256;
 
 /// The node-wide limit on concurrent attempts by subscriptions that are catching up.

@@ -25,7 +25,7 @@ pub(crate) struct DeliveryContext {
     pub(crate) redrive_started: Notify,
     pub(crate) options: Arc<DeliveryOptions>,
     pub(crate) intervals: Intervals,
-    /// Seed of the jitter.
+    /// The jitter seed.
     pub(crate) seed: u64,
     /// The origin of the monotonic clock. All partitions use the same one because they share circuit breakers.
     pub(crate) started: Instant,
@@ -44,7 +44,7 @@ pub(crate) struct SharedLimits {
 /// Intervals and timeouts for periodic work.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Intervals {
-    /// Interval between checks of retention.
+    /// The interval between retention checks.
     pub(crate) retention_check_ms: u64,
     /// The minimum time between two small trims.
     pub(crate) trim_interval_ms: u64,

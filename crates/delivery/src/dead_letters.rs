@@ -1,4 +1,4 @@
-//! The `dead-dead_letters` stream, which stores undeliverable events and the reason each one failed.
+//! The `dead-letters` stream, which stores undeliverable events and the reason each one failed.
 
 mod page;
 mod record;

@@ -42,7 +42,7 @@ const SCHEMA_BYTES_MAX: usize = 64 << 20;
 #[derive(Clone)]
 pub struct DeliveryParts {
     pub catalog: Catalog,
-    /// Locates the `events` and `dead-dead_letters` partitions.
+    /// Locates the `events` and `dead-letters` partitions.
     pub directory: Directory,
     pub sinks: Factory,
     /// Records entries in the attempt and error logs.

@@ -81,7 +81,7 @@ struct ProposalPipeline {
     caught_up: bool,
     /// The replicated frontier.
     frontier: Offset,
-    /// Upper bound of the bytes that newly matched subscriptions add to the next advance.
+    /// An upper bound on the bytes that newly matched subscriptions add to the next advance.
     matched_bytes: usize,
     /// When the oldest unreplicated progress was made.
     waiting_since: Option<Instant>,

@@ -15,7 +15,7 @@ use fanfare_model::AccountId;
 
 use crate::DeliveryOptions;
 
-/// The memory overhead per event, charged once for the event and once more in a request.
+/// The fixed memory overhead that is charged for each event and for each request.
 const OVERHEAD_BYTES: usize = 256;
 /// The maximum number of parked keys across all accounts, at 512 bytes each. One account can use at most an eighth.
 const PARKED_KEYS_MAX: usize = 512 << 10;
@@ -53,7 +53,7 @@ pub(crate) struct ReadMemory {
     pub(crate) account: AccountMemory,
     /// Memory already granted to the subscription after it waited for its turn.
     pub(crate) granted: Option<MemoryPermit>,
-    /// Whether to read one event even if memory is short, because no event of this kind is in memory.
+    /// Whether to read one event even if memory is short, because the subscription cannot make progress without it.
     pub(crate) takes_single_event: bool,
     /// The size of the first event that did not fit.
     denied_bytes: Option<usize>,

@@ -1,6 +1,6 @@
 //! Operator settings for delivery.
 
-/// Limits and intervals of deliveries.
+/// Delivery limits and intervals.
 #[derive(Clone, Debug)]
 pub struct DeliveryOptions {
     /// The maximum number of events, per subscription and partition, that are unsettled in memory or whose settlement
@@ -21,7 +21,7 @@ pub struct DeliveryOptions {
     pub memory_bytes: usize,
     /// The memory limit per account. An account also never holds more than remains free for others.
     pub account_memory_bytes: usize,
-    /// Size of one read of the log.
+    /// The size of one log read.
     pub fanout_chunk_bytes: u64,
     /// Pauses all deliveries. Pending events do not expire while deliveries are paused.
     pub paused: bool,
@@ -50,7 +50,7 @@ pub struct RetryPolicy {
     pub rejected_for_min_ms: u64,
     /// The initial delay between probes of a sink that is down, or that throttles without specifying a retry delay.
     pub probe_initial_ms: u64,
-    /// Upper bound of the delay between probes.
+    /// The maximum delay between probes.
     pub probe_max_ms: u64,
 }
 

@@ -1,7 +1,7 @@
 //! Runs one task per local partition, starting and stopping tasks as the directory changes.
 //!
-//! The task of an `events` partition delivers its events and grants sink leases whenever this node is the leader. The task of a
-//! `dead-dead_letters` partition runs its redrives. Partitions of other streams have no task.
+//! The task of an `events` partition delivers its events and grants sink leases whenever this node is the leader. The
+//! task of a `dead-letters` partition runs its redrives. Partitions of other streams have no task.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

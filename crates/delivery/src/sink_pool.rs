@@ -32,7 +32,7 @@ pub(crate) struct OpenSink {
     /// The node's retry policy with the sink's overrides applied.
     pub(crate) retry: RetryPolicy,
     pub(crate) profile: DeliveryProfile,
-    /// Shared by all sinks of the kind.
+    /// Shared by all sinks of the same kind.
     pub(crate) attempts: Arc<AttemptMetrics>,
     config: SinkConfig,
     timeout: Duration,
@@ -79,7 +79,7 @@ impl SinkPool {
         self.attempts.lock().clone()
     }
 
-    /// Closes a sink that was deleted.
+    /// Removes a deleted sink from the pool.
     pub(crate) fn remove(&self, id: SinkId) {
         self.sinks.lock().remove(&id);
     }

@@ -147,7 +147,7 @@ impl Subscription {
 /// A snapshot of the state machine's inputs, excluding the circuit breaker.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InputValues {
-    /// Monotonic.
+    /// The current time on the monotonic clock.
     pub(crate) now_ms: u64,
     pub(crate) fan_out_offset: Offset,
     pub(crate) random: u64,

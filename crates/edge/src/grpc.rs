@@ -113,7 +113,8 @@ async fn admit(State(gate): State<Gate>, mut request: Request, next: Next) -> Re
     }
 }
 
-/// gRPC reports errors with HTTP status 200, which any other client would mistake for success.
+/// Rejects a non-gRPC request with an HTTP error. gRPC reports errors with HTTP status 200, which any other client
+/// would mistake for success.
 fn reject_other_protocols(request: &Request) -> Option<Response> {
     const HINT: &str = "this is a gRPC endpoint, and the JSON API is under /api/v1";
     if request.method() != Method::POST {

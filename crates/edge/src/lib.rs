@@ -1,8 +1,8 @@
 //! The public API of a node: the listener and its limits, authentication, permissions, and four protocols on one port.
 //!
-//! [`router`] selects the protocol. Each protocol converts requests for `control` and `ingest`, and converts the results
-//! back. Every request passes the same [`auth::Gate`]. Every error becomes a [`problem::Problem`], so nothing below
-//! this crate uses status codes.
+//! [`router`] selects the protocol. Each protocol converts requests for `control` and `ingest`, and converts the
+//! results back. Every request passes the same [`auth::Gate`]. Every error becomes a [`problem::Problem`], so nothing
+//! below this crate uses status codes.
 
 mod router;
 

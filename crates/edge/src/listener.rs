@@ -66,9 +66,9 @@ pub struct ListenerLimits {
     pub connections_max: usize,
     /// The maximum number of concurrent requests, counting open streams. One account can use half.
     pub requests_max: usize,
-    /// The total of received but unread bytes. It must allow [`CONNECTION_BYTES_MIN`] for each connection.
+    /// The limit on received but unread bytes. It must allow [`CONNECTION_BYTES_MIN`] for each connection.
     pub window_bytes_max: usize,
-    /// The total size of in-flight requests and unread stream messages, across all connections.
+    /// The limit on the size of in-flight requests and unread stream messages, across all connections.
     pub arriving_bytes_max: usize,
     /// A connection without authenticated requests is closed after between one and two of these periods.
     pub idle_timeout: Duration,

@@ -27,8 +27,8 @@ impl PagedList {
         Self { name: format!("{name}/{filter}") }
     }
 
-    /// Parses a page request. A `size` of 0 selects the default, and larger sizes are capped at the maximum. Fails if
-    /// the token belongs to a different list.
+    /// Parses a page request. A `size` of 0 selects the default, and a size above the maximum is capped. Fails if the
+    /// token is malformed or belongs to a different list.
     pub(crate) fn request<K: FromStr>(&self, size: u32, token: &str) -> Result<ListRequest<K>, Problem> {
         let size = if size == 0 { SIZE_DEFAULT } else { size.min(SIZE_MAX) };
         let limit = usize::try_from(size).expect("u32 fits in usize on this platform");

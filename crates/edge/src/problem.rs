@@ -85,7 +85,7 @@ impl Problem {
         Self::new(Condition::RouteUnknown, message)
     }
 
-    /// A body in a format that is not supported. `header` is the header that declares the format.
+    /// Returns a problem for a body in an unsupported format. `header` is the header that declares the format.
     pub(crate) fn unsupported(header: &str, problem: impl Into<String>) -> Self {
         Self { condition: Condition::MediaTypeUnsupported, ..Self::field(header, problem) }
     }

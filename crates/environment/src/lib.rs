@@ -83,8 +83,8 @@ impl Environment {
         &self.random
     }
 
-    /// Returns the maximum number of workers that run concurrently. This is 1 in a simulation, where a worker must
-    /// never wait for another worker.
+    /// Returns how many workers a component should use for parallel work. This is 1 in a simulation, where a worker
+    /// must never wait for another worker.
     #[must_use]
     pub fn parallelism(&self) -> usize {
         self.workers.parallelism()

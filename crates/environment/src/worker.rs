@@ -36,7 +36,7 @@ pub trait Workers: Send + Sync + 'static {
     /// Starts `worker`. Fails if the thread cannot be spawned.
     fn start(&self, name: &'static str, worker: Box<dyn Worker>) -> io::Result<WorkerHandle>;
 
-    /// Returns the maximum number of workers that run concurrently.
+    /// Returns how many workers a component should use for parallel work.
     fn parallelism(&self) -> usize;
 }
 

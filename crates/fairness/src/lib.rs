@@ -1,8 +1,8 @@
 //! Fair sharing of a limit among many owners, and a token bucket for rate limiting.
 //!
-//! An owner can acquire more only while the free capacity is at least what it holds. One owner therefore gets at most
-//! half of the limit and two get a third each, which leaves capacity for the next owner. There are no per-owner
-//! reservations, so idle owners cost nothing.
+//! An owner can acquire more only if its new total does not exceed the capacity that is currently free. With small
+//! amounts, one owner therefore gets about half of the limit and two get about a third each, which leaves capacity for
+//! the next owner. There are no per-owner reservations, so idle owners cost nothing.
 
 mod token_bucket;
 

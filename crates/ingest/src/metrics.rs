@@ -18,7 +18,7 @@ use crate::{
 pub struct PublishMetrics {
     committed: AtomicU64,
     duplicates: AtomicU64,
-    /// The total size of the events that partitions accepted, including duplicates.
+    /// The total size of the record batches that partitions accepted.
     accepted_bytes: AtomicU64,
     /// The time from appending a record batch to its commit or rejection.
     pub commits: Histogram,
@@ -38,7 +38,7 @@ impl PublishMetrics {
         self.duplicates.load(Ordering::Relaxed)
     }
 
-    /// Returns the total size of committed events, including duplicates.
+    /// Returns the total size of the record batches that partitions accepted, including duplicates and conflicts.
     #[must_use]
     pub fn accepted_bytes(&self) -> u64 {
         self.accepted_bytes.load(Ordering::Relaxed)

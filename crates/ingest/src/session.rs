@@ -48,8 +48,8 @@ impl PublishSession {
         self.ingest.add(batch, events, &mut self.order).await;
     }
 
-    /// Rejects `count` events without parsing them. The first gets `rejection`, which must be retryable, and the rest get
-    /// [`Rejection::Behind`]. Blocks all of the account's partitions, because the events' partitions are unknown.
+    /// Rejects `count` events without parsing them. The first gets `rejection`, which must be retryable, and the rest
+    /// get [`Rejection::Behind`]. Blocks all of the account's partitions, because the events' partitions are unknown.
     pub fn reject(&mut self, batch: &mut PublishBatch, count: usize, rejection: Rejection) {
         debug_assert!(rejection.is_retryable(), "only retryable errors may block partitions");
         self.order.hold(batch.view().account.shard.partitions.iter().copied());

@@ -27,7 +27,7 @@ pub(crate) use record::{LogMetadata, SyncMark, Truncation};
 
 const FILE_NAME: &str = "journal";
 const SIZE_BYTES_MIN: u64 = 16 * 1024;
-/// Compaction writes this many bytes inline. With 64 busy logs, that happens every 3 minutes.
+/// Compaction writes this many bytes inline. With 64 busy logs, that happens about every 20 seconds.
 const SIZE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 pub(crate) struct Journal {
@@ -104,7 +104,8 @@ impl Journal {
         self.contents.logs.last_key_value().map_or(1, |(id, _)| id + 1)
     }
 
-    /// Returns whether the log was closed cleanly and has not been opened since.
+    /// Returns whether the log was closed cleanly. Only meaningful before the log is opened, because `record_opened`
+    /// makes it true.
     pub(crate) fn was_closed_cleanly(&self, id: u32) -> bool {
         self.contents.clean.contains(&id)
     }
@@ -118,8 +119,8 @@ impl Journal {
         self.append(&Record::Metadata(metadata))
     }
 
-    /// Updates sync marks in memory. They are written by the next `pending_sync`, `sync` or `confirm`. Writing a record
-    /// in every flusher round would fill the journal within seconds without making the marks durable any sooner.
+    /// Updates sync marks in memory. They are written by the next `record_synced_ends` or sync. Writing a record in
+    /// every flusher round would fill the journal within seconds without making the marks durable any sooner.
     ///
     /// # Panics
     /// Panics if a mark moves backwards.

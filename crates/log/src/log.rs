@@ -1,5 +1,6 @@
-//! The public interface of one replica's log: append, truncate, purge, vote and read. A change is visible to readers
-//! when the call returns, and durable when `on_durable` is called.
+//! The public interface of one replica's log: append, truncate, purge, vote and read. A change is durable when
+//! `on_durable` is called. Changes to frames are visible to readers as soon as the call returns, but a vote is visible
+//! only once it is durable.
 
 mod keyed;
 mod read;

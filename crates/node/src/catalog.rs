@@ -9,7 +9,7 @@ use crate::error::StartError;
 /// Opens the catalog without starting the rest of the node.
 ///
 /// # Errors
-/// If the catalog cannot be opened, or if it has placed or assigned more partitions than `options` configures.
+/// Fails if the catalog cannot be opened, or if it has placed or assigned more partitions than `options` configures.
 pub async fn open_catalog(
     host: &Host,
     storage: ViewStorage,
@@ -29,7 +29,7 @@ pub async fn open_catalog(
 /// Checks that every existing event partition is configured. Events in any other partition would appear to be lost.
 ///
 /// # Errors
-/// If `configured` is less than `existing`.
+/// Fails if `configured` is less than `existing`.
 pub fn check_partitions(configured: u16, existing: u16) -> Result<(), StartError> {
     if configured < existing {
         return Err(StartError::TooFewPartitions { configured, existing });

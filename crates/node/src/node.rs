@@ -19,7 +19,7 @@ use crate::{
     options::{Lifecycle, NodeOptions, NodeParts},
 };
 
-/// The pool of spare segments is refilled once no segment has been started for this long.
+/// How long after the last new segment to wait before refilling the pool of spare segments.
 const POOL_QUIET: Duration = Duration::from_secs(2);
 /// How long [`Node::wait_for_leaders`] waits.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,11 +43,11 @@ pub struct Node {
 }
 
 impl Node {
-    /// Recovers the catalog and the local replicas, then starts delivery, the activity writer, ingest and control. In a
+    /// Recovers the catalog and the local replicas, then starts the activity writer, delivery, control and ingest. In a
     /// cluster, this can wait for other nodes. Call [`Self::wait_for_leaders`] before serving clients.
     ///
     /// # Errors
-    /// If the catalog or a partition cannot be opened, or if fewer partitions are configured than exist.
+    /// Fails if the catalog or a partition cannot be opened, or if fewer partitions are configured than exist.
     pub async fn start(parts: NodeParts, options: NodeOptions) -> Result<Self, StartError> {
         let NodeParts { host, view, sinks, compatibility_check, replication_runtime, lifecycle } = parts;
         let environment = host.environment().clone();
@@ -115,8 +115,8 @@ impl Node {
         })
     }
 
-    /// Waits up to five seconds for the local partitions to have leaders. A request served earlier could miss events that
-    /// were acknowledged before the restart.
+    /// Waits up to five seconds for the local partitions to have leaders. A request served earlier could miss events
+    /// that were acknowledged before the restart.
     pub async fn wait_for_leaders(&self) {
         self.directory.wait_for_leaders(LEADER_TIMEOUT).await;
     }

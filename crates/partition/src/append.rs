@@ -1,6 +1,6 @@
 //! The write path, from a producer's batch to its acknowledgement.
 //!
-//! 1. [`admission`] limits the bytes that may wait for one partition. The producer receives a [`completion`] handle, and
+//! 1. [`admission`] limits the bytes queued for one partition. The producer receives a [`completion`] handle, and
 //!    [`order`] keeps its pipelined appends in sequence.
 //! 2. [`queue`] routes each [`queued`] append to the local writer, or through [`forwarding`] to the leader.
 //! 3. The [`writer`] combines batches into log entries and proposes them. It drops duplicates ([`dedup`]), enforces

@@ -30,7 +30,7 @@ pub(crate) struct Machine {
     dedup: DedupWindow,
     parts: MachineParts,
     positions: watch::Sender<Positions>,
-    /// Publishes the number of times that an attachment was created, changed or removed.
+    /// Publishes `changes`, which counts applied attach and detach commands and restored checkpoints.
     attachment_changes: watch::Sender<u64>,
     changes: u64,
 }

@@ -162,7 +162,8 @@ impl Partition {
     /// 2 s. Batches from one task are committed in call order as long as the leader does not change.
     ///
     /// # Errors
-    /// If the partition is overloaded, stopped or damaged. The batch has not been appended.
+    /// If the partition is overloaded, stopped or damaged, or the account exceeds its rate limit. The batch has not
+    /// been appended.
     ///
     /// # Panics
     /// If the batch is empty.
@@ -256,16 +257,16 @@ impl Partition {
         (*self.role().borrow() == Role::Failed).then(|| open.reader.group_failure())
     }
 
-    /// Reads the whole log once at `bytes_per_second`, to detect corruption in rarely read data while other replicas are
-    /// still intact. Stops at the first corruption.
+    /// Reads the sealed segments once at `bytes_per_second`, to detect corruption in rarely read data while other
+    /// replicas are still intact. Stops at the first corruption.
     pub async fn scrub(&self, bytes_per_second: u32) {
         if let Ok(open) = self.open_backing() {
             open.reader.scrub(bytes_per_second).await;
         }
     }
 
-    /// Returns true if this replica's files are damaged and a replacement can be rebuilt from the other replicas. If this
-    /// replica is open, the others must also form a quorum without it.
+    /// Returns true if this replica is damaged and can be rebuilt from the other replicas. If this
+    /// replica is open, all other voters must also be reachable.
     pub async fn needs_replacement(&self) -> bool {
         let open = match self.open_backing() {
             Ok(open) => open,
@@ -372,8 +373,8 @@ impl Partition {
     /// Moves the start of the log to the end of the last entry that ends at or below `to`. Returns the new start.
     ///
     /// # Errors
-    /// [`Rejection::Unsettled`] if a subscription has unsettled events below the new start, or [`Rejection::Position`] if
-    /// `to` is above the high watermark.
+    /// [`Rejection::Unsettled`] if a subscription has unsettled events below the new start, or [`Rejection::Position`]
+    /// if `to` exceeds the high watermark.
     pub async fn trim(&self, term: u64, to: Offset) -> Result<Offset, CommandError> {
         let open = self.open_backing().map_err(|_| self.stopped())?;
         let Positions { log_start, high_watermark, .. } = open.group.read(Machine::positions);
@@ -404,8 +405,8 @@ impl Partition {
         self.open_backing().ok()?.decide_trim(protected)
     }
 
-    /// Returns true if the log has grown enough that [`Self::decide_trim`] must be called again. Otherwise, appends from
-    /// accounts that exceed their share will soon be rejected. Does not take a lock.
+    /// Returns true if the log has grown enough that [`Self::decide_trim`] must be called again. If it is not called,
+    /// appends from accounts that exceed their share will soon be rejected. Does not take a lock.
     #[must_use]
     pub fn is_trim_decision_due(&self) -> bool {
         self.open_backing().is_ok_and(|open| open.credit.is_half_spent())
@@ -452,7 +453,8 @@ impl Partition {
 
     /// Returns a subscription's replicated counters, or `None` if it was never attached or its counters have expired.
     ///
-    /// The counters of a detached subscription are kept for 8 days. If an account has many, the oldest are dropped earlier.
+    /// The counters of a detached subscription are kept for at least 8 days, unless the account or partition has too
+    /// many, in which case the oldest are dropped earlier.
     #[must_use]
     pub fn counters(&self, account: AccountId, subscription: SubscriptionId) -> Option<SubscriptionCounters> {
         self.open_backing().ok()?.group.read(|machine| machine.state().counters(account, subscription))

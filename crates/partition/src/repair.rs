@@ -36,7 +36,7 @@ pub struct DamagedRange {
     pub path: String,
     pub byte: u64,
     pub detail: String,
-    /// Empty if the range holds no event.
+    /// Empty if the range contains no events.
     pub offsets: Range<u64>,
 }
 
@@ -66,7 +66,7 @@ impl DamageReport {
     }
 }
 
-/// Reports the damage of a partition that is not open. Reads all of it and changes nothing. Blocking.
+/// Reports the damage in a partition that is not open. Reads the whole log and changes nothing. Blocking.
 ///
 /// # Errors
 /// If there is no such partition, or its files cannot be read at all.

@@ -66,7 +66,7 @@ pub(crate) struct PartitionState {
     frontier: Offset,
     /// Boxed, because a B-tree that is filled in key order leaves half of its slots empty.
     ledgers: BTreeMap<SubscriptionId, Box<SubscriptionLedger>>,
-    /// Keys of the ledgers with more than one filter.
+    /// Subscriptions that may have more than one filter.
     several_filters: BTreeSet<SubscriptionId>,
     detached: DetachedSubscriptions,
     retained: RetainedBytes,
@@ -408,7 +408,7 @@ impl PartitionState {
         self.derived.last_time
     }
 
-    /// Index of the newest applied entry.
+    /// Returns the index of the newest applied entry.
     pub(crate) fn last_index(&self) -> u64 {
         self.derived.last_index
     }
@@ -456,7 +456,7 @@ impl PartitionState {
         self.detached.of_account(account).collect()
     }
 
-    /// Counters and cursor of an attached subscription.
+    /// Returns the counters and cursor of an attached subscription.
     pub(crate) fn progress(&self, subscription: SubscriptionId) -> Option<(Counters, Option<CursorRecord>)> {
         let ledger = self.ledgers.get(&subscription)?;
         Some((ledger.counters.clone(), ledger.record()))

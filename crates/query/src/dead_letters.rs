@@ -103,8 +103,8 @@ impl Queries<'_> {
         Ok(self.directory.recovered(partition).await?.list_redrives(account))
     }
 
-    /// Returns how many of a subscription's dead letters were redriven or purged. They still count as dead-lettered in its
-    /// statistics.
+    /// Returns how many of a subscription's dead letters were redriven or purged. They still count as dead-lettered in
+    /// its statistics.
     #[must_use]
     pub fn withdrawals(&self, account: AccountId, subscription: SubscriptionId) -> Withdrawals {
         let partition = self.directory.local(self.delivery.dead_letters().partition_of(account));
@@ -186,8 +186,8 @@ impl PageBuilder {
         }
     }
 
-    /// Like [`Self::read_forward`], but reads backward from `end`. The log only supports forward reads, so this halves a
-    /// range that does not fit in one read and widens the range after an empty one.
+    /// Like [`Self::read_forward`], but reads backward from `end`. The log only supports forward reads, so this halves
+    /// a range that does not fit in one read and widens the range after an empty one.
     async fn read_back(
         &mut self,
         partition: &Partition,

@@ -19,8 +19,8 @@ pub enum EventStatus {
 }
 
 impl Queries<'_> {
-    /// Returns the delivery status of an event published by the subscription's account, or by a subaccount whose events the
-    /// subscription receives.
+    /// Returns the delivery status of an event published by the subscription's account, or by a subaccount whose events
+    /// the subscription receives.
     ///
     /// # Errors
     /// Fails if a partition is not on this node or cannot be read.

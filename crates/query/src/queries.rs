@@ -15,7 +15,8 @@ pub struct Queries<'a> {
 }
 
 impl Queries<'_> {
-    /// Waits until this node has applied every acknowledged write in the partitions that the account's subscriptions read.
+    /// Waits until this node has applied every acknowledged write in the partitions that the account's subscriptions
+    /// read.
     ///
     /// # Errors
     /// Fails if one of those partitions is not on this node or is still recovering.
@@ -34,8 +35,8 @@ impl Queries<'_> {
         Ok(())
     }
 
-    /// Returns the first damage found in this node's replicas of the account's partitions. Events in a damaged range can
-    /// be neither delivered nor counted.
+    /// Returns the first damage found in this node's replicas of the account's partitions. Events in a damaged range
+    /// can be neither delivered nor counted.
     #[must_use]
     pub fn damage(&self, account: AccountId) -> Option<ReadError> {
         self.local_shard(account).find_map(|partition| partition.damage())

@@ -9,7 +9,7 @@ use fanfare_partition::{Counters, OutageReason, Outcome, Partition, Reason, Role
 
 use super::queries::Queries;
 
-/// State of a subscription's deliveries.
+/// A subscription's delivery state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum State {
     /// None of its partitions has a leader.
@@ -31,7 +31,7 @@ pub enum State {
 /// How long a deleted subscription's statistics stay available. Partitions keep the counters one day longer.
 const DELETED_MS: u64 = 7 * 24 * 3_600_000;
 
-/// Times of a subscription's deliveries.
+/// The timestamps in a subscription's statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Timestamps {
     /// When the oldest pending event was appended.
@@ -62,7 +62,7 @@ pub struct SubscriptionStats {
     pub parked_keys: u32,
     /// Empty if the last attempt succeeded.
     pub last_failure: String,
-    /// (partition index, matched, pending, frontier)
+    /// One entry per partition: its index, matched count, pending count and frontier.
     pub partitions: Vec<(u16, u64, u64, Offset)>,
 }
 
@@ -149,8 +149,8 @@ impl SubscriptionStats {
 }
 
 impl Queries<'_> {
-    /// Returns a subscription's statistics, or `None` if the account has no such subscription and did not delete it within
-    /// the last 7 days.
+    /// Returns a subscription's statistics, or `None` if the account has no such subscription and did not delete it
+    /// within the last 7 days.
     ///
     /// # Errors
     /// Fails if a partition is not on this node, because a partial sum would look complete.
@@ -173,7 +173,8 @@ impl Queries<'_> {
             if is_follower && let Some((_, Some(cursor))) = partition.progress(id) {
                 stats.add_failures(cursor.parked.len(), cursor.outage.map(|outage| outage.reason));
             }
-            // Read the replicated counters first. If the subscription is detached in between, they are still consistent.
+            // Read the replicated counters first. If the subscription is detached in between, they are still
+            // consistent.
             let Some(replicated) = partition.counters(account, id) else { continue };
             match self.delivery.live_state(&partition, account, id) {
                 Some(live) if replicated.detach_time.is_none() => stats.add_live(&partition, live),
@@ -211,8 +212,8 @@ impl Queries<'_> {
         detached.filter(|id| view.as_ref().is_none_or(|view| !view.subscriptions.contains_key(id))).collect()
     }
 
-    /// Returns the previous sink that the subscription's pending events are still delivered to, according to the replicated
-    /// state.
+    /// Returns the previous sink that the subscription's pending events are still delivered to, according to the
+    /// replicated state.
     #[must_use]
     pub fn draining_sink(&self, account: AccountId, id: SubscriptionId) -> Option<SinkId> {
         let view = self.catalog.view().account(account)?.clone();

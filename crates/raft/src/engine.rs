@@ -14,7 +14,8 @@ use openraft::{Config, ConfigError, SnapshotPolicy};
 
 use crate::{host::Timing, id::GroupId};
 
-/// Limits a group's in-flight proposals to 64 MiB. A proposal takes one permit per started [`PERMIT_BYTES`] of payload.
+/// Limits a group's in-flight proposals to 64 MiB. A proposal takes one permit, plus one for every [`PERMIT_BYTES`] of
+/// payload.
 pub(crate) const PROPOSAL_PERMITS: u32 = 1024;
 pub(crate) const PERMIT_BYTES: usize = 64 << 10;
 

@@ -2,7 +2,7 @@
 //!
 //! - All handles of a group share one [`replica`], which is opened with [`options`].
 //! - A write is a [`proposal`]. A linearizable read waits for a [`read_index`].
-//! - [`role`] reports who leads, [`lease`] how long a leader may act alone, and [`hand_over`] transfers leadership.
+//! - [`role`] identifies the leader, [`lease`] limits how long it may act, and [`hand_over`] transfers leadership.
 //! - [`member_change`] adds and removes replicas.
 
 pub(crate) mod options;

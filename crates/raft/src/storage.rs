@@ -1,7 +1,7 @@
 //! What a replica keeps on disk, and how it restores its state.
 //!
 //! - [`log_storage`] stores entries and votes in the log. [`members`] records whether the group ever had other members.
-//! - [`apply`] feeds committed entries to the state machine, and [`checkpoint_task`] saves its state in a [`checkpoint`].
+//! - [`apply`] feeds committed entries to the state machine, and [`checkpoint_task`] saves it in a [`checkpoint`].
 //! - At startup, [`recovery`] loads the checkpoint, and a sole voter applies the later entries through [`replay`].
 //! - [`compaction`] and [`repair`] rewrite the files of a group that is not open.
 

@@ -1,4 +1,5 @@
-//! The command line, and the commands that run a node or work on its data directory. Client commands are in `fanfare-cli`.
+//! The command line, and the commands that run a node or work on its data directory. Client commands are in
+//! `fanfare-cli`.
 
 pub(crate) mod accept_loss;
 pub(crate) mod account;

@@ -235,7 +235,8 @@ pub(crate) struct DeliveryConfig {
     pub(crate) retry_max: Span,
     /// The factor by which the retry delay grows.
     pub(crate) retry_factor: f64,
-    /// The number of attempts before an event is dead-lettered while others succeed. If 0, retention is the only limit.
+    /// The number of failed attempts after which an event is dead-lettered, provided that other events succeed. If 0,
+    /// retention is the only limit.
     pub(crate) attempts_max: u32,
     /// The delay before the first probe of an unavailable sink.
     pub(crate) probe_initial: Span,
@@ -404,7 +405,7 @@ impl StorageConfig {
 }
 
 impl Config {
-    /// Returns the options for a node whose cluster has `initial_members` as its initial members.
+    /// Returns the node options. `initial_members` is empty in a single-node deployment.
     ///
     /// # Errors
     /// If the encryption keys cannot be read.

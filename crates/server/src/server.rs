@@ -143,7 +143,8 @@ impl Server {
     }
 }
 
-/// Loads the public port's certificate, if one is configured. Fails if clients would reject it.
+/// Loads the public port's certificate, if one is configured. Fails if it is unreadable, is not currently valid, or
+/// does not match its key.
 pub(crate) fn certificate(config: &Config) -> anyhow::Result<Option<NodeCertificate>> {
     let files = config.listen.tls.files();
     Ok(files.map(|files| NodeCertificate::load(files, Environment::system())).transpose()?)

@@ -95,7 +95,7 @@ fn write_object(
     Ok(())
 }
 
-/// The attributes in stored order. A repeated name keeps its last value, as in maps of protobuf.
+/// The attributes in stored order. A repeated name keeps its last value, as in a protobuf map.
 type Attributes<'a> = Vec<(&'a str, AttributeValue<'a>)>;
 
 fn parse(bytes: &[u8]) -> Result<(Event<'_>, Attributes<'_>), EventError> {
@@ -178,7 +178,8 @@ fn write_base64(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
 }
 
-/// Writes JSON verbatim, other text as a JSON string, and binary data, including a protobuf `Any`, as base64.
+/// Writes valid JSON verbatim if the content type is JSON or absent. Otherwise, writes text as a JSON string and binary
+/// data, including a protobuf `Any`, as base64.
 fn write_data(out: &mut Vec<u8>, data: Data<'_>, content_type: Option<&str>) {
     let text = match data {
         Data::None => return,

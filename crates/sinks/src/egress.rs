@@ -1,5 +1,4 @@
-//! The egress policy, which restricts the addresses that sinks may connect to, and the only code that opens
-//! connections.
+//! The egress policy, which restricts the addresses that sinks may connect to, and the connector that enforces it.
 //!
 //! Tenants choose destinations, so a destination must never reach the operator's internal network (server-side request
 //! forgery). The policy is checked against the dialled address, after name resolution and for every new connection,
@@ -55,8 +54,8 @@ pub(crate) enum BodyVisibility {
 }
 
 impl EgressPolicy {
-    /// Returns true if `address` may be dialled. An IPv6 address that embeds an IPv4 address is checked as that IPv4
-    /// address.
+    /// Returns true if `address` may be dialled. An IPv4-mapped or NAT64 address is checked as the IPv4 address that it
+    /// embeds.
     pub(crate) fn allows(&self, address: IpAddr) -> bool {
         let address = address::effective(address);
         if address::is_metadata_service(address) {
@@ -67,8 +66,8 @@ impl EgressPolicy {
             || self.allow_cidrs.iter().any(|network| network.contains(&address))
     }
 
-    /// Returns whether response bodies from `address` are shown. A public address that needs an explicit allow-list
-    /// entry counts as private.
+    /// Returns whether response bodies from `address` are shown. Any address in `allow_cidrs` counts as private, even
+    /// if it is publicly routable.
     pub(crate) fn body_visibility(&self, address: IpAddr) -> BodyVisibility {
         let address = address::effective(address);
         let is_own = self.allow_cidrs.iter().any(|network| network.contains(&address));

@@ -68,8 +68,8 @@ impl Factory {
         Self { budget, ..self }
     }
 
-    /// Validates the settings in a request without connecting, fills in their defaults, and returns their stored form. In an
-    /// update, `stored` is the old configuration.
+    /// Validates the settings in a request without connecting, fills in their defaults, and returns their stored form.
+    /// In an update, `stored` is the old configuration.
     ///
     /// # Errors
     /// Returns the first invalid setting.
@@ -86,8 +86,8 @@ impl Factory {
         Ok(encode(settings))
     }
 
-    /// Returns `config` with a new signing secret, or `None` if its kind has none. The old secret also signs requests until
-    /// `overlap_ends`, if given.
+    /// Returns `config` with a new signing secret, or `None` if its kind has none. The old secret also signs requests
+    /// until `overlap_ends`, if given.
     ///
     /// # Errors
     /// Fails if this binary cannot read the settings.

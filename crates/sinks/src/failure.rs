@@ -5,9 +5,9 @@ use std::{error::Error, fmt, iter, sync::Arc};
 /// A stable failure class and a one-line message that is safe to log and to show to the sink's owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// One of the constants of this type.
+    /// One of this type's associated constants, such as [`Self::TIMEOUT`].
     pub class: &'static str,
-    /// HTTP status, 0 if none was received.
+    /// The HTTP status, or 0 if no response was received.
     pub status: u16,
     /// At most 256 characters, all printable.
     pub message: String,

@@ -15,17 +15,17 @@ pub(crate) const APPEND_TIME: Timestamp = Timestamp(1_784_635_200_007);
 
 pub(crate) const ACCOUNT: AccountId = AccountId::from_bytes([1; 16]);
 
-/// The budget of a node that has only this account.
+/// Returns the budget of [`ACCOUNT`] on a node with no other accounts.
 pub(crate) fn budget() -> AccountBudget {
     EgressBudget::new(ConnectionLimits::default(), Environment::system()).of(ACCOUNT)
 }
 
-/// For attempts that nothing stops.
+/// A `may_send` callback that allows every request.
 pub(crate) fn always() -> bool {
     true
 }
 
-/// A minimal event with JSON data. `number` makes the id.
+/// Returns a minimal event with JSON data and the ID `evt-{number}`.
 pub(crate) fn delivery(number: u64) -> Delivery {
     let stored = EventBuilder::new(&format!("evt-{number}"), "/orders", "com.acme.order.paid")
         .text("datacontenttype", "application/json")

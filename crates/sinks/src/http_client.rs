@@ -1,4 +1,4 @@
-//! The HTTP/1.1 client that sinks use.
+//! The HTTP/1.1 client for webhook and Segment sinks.
 //!
 //! Each attempt sends one request, and repeats it once if a keep-alive connection is lost before the response. The
 //! client never follows redirects and ignores proxy environment variables. It keeps only the response's status, its
@@ -33,8 +33,8 @@ impl HttpClient {
         Self { pool: Pool::new(connector, origin), timeout, clock }
     }
 
-    /// Sends a request and returns the outcome for all of its events. The request is built for the Unix time, in
-    /// seconds, at which it is sent.
+    /// Sends a request and returns the outcome for all of its events. `request` receives the current Unix time in
+    /// seconds, and is called again if the request is repeated.
     pub(crate) async fn send(
         &self,
         request: impl Fn(i64) -> Request<Full<Bytes>>,

@@ -35,8 +35,8 @@ pub(crate) trait SinkKind {
         false
     }
 
-    /// Generates a new signing secret, and keeps the old one until `overlap_ends`, if given. Returns false if the kind has
-    /// no signing secret.
+    /// Generates a new signing secret, and keeps the old one until `overlap_ends`, if given. Returns false if the kind
+    /// has no signing secret.
     fn rotate_secret(&mut self, _overlap_ends: Option<Timestamp>, _random: &dyn Random) -> bool {
         false
     }

@@ -38,7 +38,7 @@ const PARTITION_KEY_CHARS_MAX: usize = 256;
 /// request.
 const BATCH_BYTES_MAX: usize = 2 << 20;
 
-/// One data stream.
+/// A sink that writes to one Kinesis data stream.
 pub(crate) struct Kinesis {
     access: StreamAccess,
     /// Created by the first attempt, because credentials are loaded asynchronously.

@@ -20,7 +20,7 @@ use crate::{AttemptFuture, Capabilities, Delivery, Failure, MaySend, Outcome, Si
 pub struct Network(Arc<Mutex<HashMap<String, Arc<MemorySink>>>>);
 
 impl Network {
-    /// The destination called `name`: a webhook's URL or a Kinesis stream's ARN, byte for byte.
+    /// Returns the destination called `name`: the exact value of the sink's first setting, such as a webhook's URL.
     #[must_use]
     pub fn sink(&self, name: &str) -> Arc<MemorySink> {
         self.0.lock().entry(name.to_owned()).or_default().clone()
@@ -36,13 +36,12 @@ pub struct MemorySink {
     attempts: watch::Sender<AttemptCounts>,
 }
 
-/// Counts of attempts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AttemptCounts {
     pub started: usize,
     /// The number of attempts in flight.
     pub running: usize,
-    /// Highest number of concurrent attempts so far.
+    /// The highest number of concurrent attempts so far.
     pub running_max: usize,
 }
 
@@ -82,12 +81,12 @@ impl MemorySink {
         self.script.lock().capabilities = capabilities;
     }
 
-    /// Ends the next `events` events with `outcome`.
+    /// Fails the next `events` events with `outcome`.
     pub fn fail_next(&self, events: usize, outcome: Outcome) {
         self.script.lock().next.extend(std::iter::repeat_n(outcome, events));
     }
 
-    /// Ends every event of `key` with `outcome` until [`Self::heal_key`].
+    /// Fails every event that has `key` with `outcome`, until [`Self::heal_key`] is called.
     pub fn fail_key(&self, key: KeyHash, outcome: Outcome) {
         self.script.lock().by_key.insert(key, outcome);
     }
@@ -101,26 +100,26 @@ impl MemorySink {
         self.mode.send_replace(Mode::Down);
     }
 
-    /// Holds every attempt until [`Self::up`] or [`Self::down`].
+    /// Makes every attempt hang until [`Self::up`] or [`Self::down`] is called.
     pub fn hang(&self) {
         self.mode.send_replace(Mode::Hang);
     }
 
-    /// Lets attempts through again, hung ones too.
+    /// Accepts attempts again, including hung ones.
     pub fn up(&self) {
         self.mode.send_replace(Mode::Up);
     }
 
-    /// The delivered events in order of arrival, repeats included.
+    /// Returns the delivered events in arrival order, including duplicates.
     #[must_use]
     pub fn delivered(&self) -> Vec<Delivery> {
         self.deliveries.borrow().clone()
     }
 
-    /// Waits until `enough` holds for the delivered events. The caller sets the deadline.
+    /// Waits, without a timeout, until `enough` returns true for the delivered events.
     pub async fn delivered_when(&self, mut enough: impl FnMut(&[Delivery]) -> bool) -> Vec<Delivery> {
         let mut deliveries = self.deliveries.subscribe();
-        deliveries.wait_for(|deliveries| enough(deliveries)).await.expect("the sender lives in self").clone()
+        deliveries.wait_for(|deliveries| enough(deliveries)).await.expect("self owns the sender").clone()
     }
 
     #[must_use]
@@ -128,15 +127,15 @@ impl MemorySink {
         *self.attempts.borrow()
     }
 
-    /// Waits until `enough` holds for the attempts. The caller sets the deadline.
+    /// Waits, without a timeout, until `enough` returns true for the attempt counts.
     pub async fn attempts_when(&self, mut enough: impl FnMut(AttemptCounts) -> bool) -> AttemptCounts {
         let mut attempts = self.attempts.subscribe();
-        *attempts.wait_for(|attempts| enough(*attempts)).await.expect("the sender lives in self")
+        *attempts.wait_for(|attempts| enough(*attempts)).await.expect("self owns the sender")
     }
 
     async fn mode_after_hanging(&self) -> Mode {
         let mut mode = self.mode.subscribe();
-        *mode.wait_for(|mode| *mode != Mode::Hang).await.expect("the sender lives in self")
+        *mode.wait_for(|mode| *mode != Mode::Hang).await.expect("self owns the sender")
     }
 
     fn receive(&self, events: Vec<Delivery>) -> Vec<Outcome> {

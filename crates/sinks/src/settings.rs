@@ -163,7 +163,8 @@ fn redact_value(field: &FieldDescriptor, value: &mut Value, reveal: Reveal) {
     }
 }
 
-/// Returns true if logs and audit records must omit the field's value. A URL may be a secret, and PEM documents are large.
+/// Returns true if logs and audit records must omit the field's value. A URL may be a secret, and PEM documents are
+/// large.
 fn is_hidden(field: &FieldDescriptor) -> bool {
     field.is_sensitive()
         || field.format() != StringFormat::Unspecified

@@ -9,14 +9,14 @@ use crate::Failure;
 
 /// A destination for events.
 ///
-/// An attempt never retries, and it ends within the sink's timeout. Dropping the future aborts the attempt, in which
-/// case the receiver may or may not have accepted the events.
+/// An attempt never retries, and each request ends within the sink's timeout. Dropping the future aborts the attempt,
+/// in which case the receiver may or may not have accepted the events.
 pub trait Sink: Send + Sync + 'static {
     /// Returns the limits that each attempt must respect.
     fn capabilities(&self) -> Capabilities;
 
-    /// Makes one attempt to deliver `events`, which must respect [`Sink::capabilities`]. Returns one outcome per event, in
-    /// order.
+    /// Makes one attempt to deliver `events`, which must respect [`Sink::capabilities`]. Returns one outcome per event,
+    /// in order.
     ///
     /// An attempt may wait a long time for a connection, so it calls `may_send` immediately before sending a request.
     /// If that returns false, nothing is sent and the outcome is [`Outcome::Withheld`].
@@ -47,7 +47,7 @@ pub struct Delivery {
 pub enum Outcome {
     /// The receiver accepted the event with this HTTP status.
     Delivered { status: u16 },
-    /// Nothing was sent because `may_send` returned false.
+    /// The event was not sent, because `may_send` returned false or the event did not fit in the request.
     Withheld,
     /// A later attempt may succeed; `after` is the delay that the receiver asked for.
     Retry { after: Option<Duration>, why: Failure },

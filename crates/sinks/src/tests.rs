@@ -1,4 +1,4 @@
-//! The contract of [`Sink`], which every kind has to keep, judged by what its receiver got. A new kind is one line in [`kinds`].
+//! Contract tests for [`Sink`], which check what each kind's receiver gets. Add every new kind to [`kinds`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,9 +22,9 @@ fn kinds() -> impl Iterator<Item = Kind> {
     webhook::tests::KINDS.into_iter().chain([kinesis::tests::KIND, twilio_segment::tests::KIND])
 }
 
-/// Makes a sink of a URL and a timeout in milliseconds.
+/// Creates a sink from a URL and a timeout in milliseconds.
 type Open = fn(&str, u32) -> Arc<dyn Sink>;
-/// The attributes of each event of a request.
+/// Extracts the attributes of each event in a request.
 type Events = fn(&ReceivedRequest) -> Vec<Value>;
 
 /// A kind of sink, and the protocol of its receivers.
@@ -39,7 +39,7 @@ pub(crate) struct Kind {
 }
 
 impl Kind {
-    /// A kind whose receivers report the outcome in the HTTP status.
+    /// Returns a kind whose receivers report the outcome in the HTTP status.
     pub(crate) const fn of_http(name: &'static str, open: Open, events: Events) -> Self {
         Self {
             name,
@@ -63,7 +63,7 @@ impl Kind {
         outcomes
     }
 
-    /// The ids of the events that arrived.
+    /// Returns the IDs of the events that arrived.
     fn ledger(self, receiver: &Receiver) -> Vec<Value> {
         receiver.requests().iter().flat_map(self.events).map(|event| event["id"].clone()).collect()
     }
@@ -141,7 +141,7 @@ async fn a_deposed_leader_sends_nothing_and_its_successor_repeats_the_same_bytes
     }
 }
 
-/// Reads a request, and adds `drop` to the response head repeatedly.
+/// Waits for a request, then appends `drop` to a response header every 20 ms without ever finishing it.
 async fn drip(listener: TcpListener, drop: &[u8]) -> std::io::Result<()> {
     let (mut stream, _) = listener.accept().await?;
     stream.read_u8().await?;
@@ -160,7 +160,7 @@ async fn stalled_response_ends_the_attempt_and_settles_nothing() {
         let sink = (kind.open)(&format!("http://{}", listener.local_addr().unwrap()), 300);
         let outcomes = tokio::select! {
             outcomes = timeout(DEADLINE, sink.attempt(vec![delivery(1)], &always)) => outcomes.expect(kind.name),
-            Ok(()) = drip(listener, drop.as_bytes()) => unreachable!("it ends with an error"),
+            Ok(()) = drip(listener, drop.as_bytes()) => unreachable!("drip only returns errors"),
         };
         assert!(
             matches!(outcomes[..], [Outcome::Retry { .. } | Outcome::SinkDown { .. }]),

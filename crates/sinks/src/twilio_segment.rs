@@ -23,10 +23,10 @@ use crate::{
 
 const ENDPOINT: &str = "https://api.segment.io";
 const BATCH_EVENTS_MAX: usize = 100;
-/// Below Segment's 500 KB.
+/// Stays below Segment's limit of 500 KB per request.
 const BODY_BYTES_MAX: usize = 475_000;
 
-/// One source of Segment.
+/// A sink that sends to one Segment source.
 pub(crate) struct TwilioSegment {
     client: HttpClient,
     /// A request without its body.

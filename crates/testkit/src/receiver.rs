@@ -32,7 +32,7 @@ pub struct ReceivedRequest {
 
 pub type TestResponse = Response<BoxBody<Bytes, Infallible>>;
 
-/// A server that stops when it is dropped.
+/// A server that stops accepting connections when it is dropped.
 pub struct Receiver {
     address: SocketAddr,
     requests: Arc<Mutex<Vec<ReceivedRequest>>>,
@@ -60,7 +60,7 @@ impl Receiver {
         Self::start_at(Ipv4Addr::LOCALHOST, tls, responder).await
     }
 
-    /// Like [`Self::start_behind`], but listens on the given local address.
+    /// Like [`Self::start_with_tls`], but listens on the given local address.
     ///
     /// # Panics
     /// Panics if the address cannot be bound.

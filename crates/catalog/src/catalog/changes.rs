@@ -50,7 +50,7 @@ impl Catalog {
     /// Deletes an account. Once this returns, its keys are rejected and its deliveries stop.
     ///
     /// # Errors
-    /// Fails if the account has subaccounts or a valid operator key.
+    /// Fails if the account has subaccounts or a valid operator key, or owns the system types.
     pub async fn delete_account(&self, account: AccountId) -> Result<(), ChangeError> {
         self.change(Change::DeleteAccount { account }).await.map(drop)
     }
@@ -228,7 +228,7 @@ impl Catalog {
     }
 
     /// # Errors
-    /// Fails if the change refers to something that does not exist, or would drain the last node.
+    /// Fails if the change refers to something that does not exist, or would leave no node undrained.
     pub async fn change_cluster(&self, change: ClusterChange) -> Result<(), ChangeError> {
         self.change(Change::Cluster(change)).await.map(drop)
     }

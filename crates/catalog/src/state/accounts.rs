@@ -88,7 +88,7 @@ fn check(draft: &Draft<'_>, new: &NewAccount) -> Result<(), ChangeError> {
 fn put(draft: &mut Draft<'_>, new: NewAccount) -> Arc<Account> {
     draft.changed = true;
     let turn = draft.view.accounts.len() % usize::from(new.partitions);
-    let partition = u16::try_from(turn).expect("a remainder of a u16 is a u16");
+    let partition = u16::try_from(turn).expect("the remainder is less than the partition count");
     let shard = Shard { epoch: 1, partitions: vec![partition] };
     let account = Account { id: new.id, name: new.name, shard, created: draft.now, parent: new.parent };
     let system = draft.view.accounts.values().next().map(|other| other.system.clone()).unwrap_or_default();

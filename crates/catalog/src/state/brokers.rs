@@ -14,7 +14,7 @@ use crate::{
     command::NewBroker,
 };
 
-/// IDs up to this value are reserved for the initial members of group 0.
+/// IDs up to this value are reserved for the initial members of the catalog's Raft group.
 const INITIAL_MEMBERS_MAX: u64 = 5;
 
 /// The part of a draft that a cluster change may modify. Excludes accounts.
@@ -40,7 +40,7 @@ impl ClusterDraft<'_> {
                 );
                 return Err(ChangeError::invalid("broker.initial_member", problem));
             }
-            // This index is in the range reserved for initial members. A later index will not be.
+            // This index is in the range reserved for initial members. A retry gets a higher index.
             None if self.index <= INITIAL_MEMBERS_MAX => return Err(ChangeError::Unavailable),
             None => BrokerId(self.index),
         };

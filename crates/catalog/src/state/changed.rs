@@ -66,7 +66,8 @@ impl Changed {
 }
 
 impl Object {
-    /// Reports an unknown outcome: the change was applied, so the proposer must read its result.
+    /// Logs a result of the wrong type and returns [`ChangeError::Unknown`], so that the caller reads the object before
+    /// retrying.
     fn unexpected(&self) -> ChangeError {
         tracing::error!(object = ?self, "catalog command returned an unexpected kind of object");
         ChangeError::Unknown

@@ -93,7 +93,7 @@ fn find<'a>(view: &'a AccountView, id: &str) -> Result<&'a Schema, ChangeError> 
     found.ok_or_else(|| ChangeError::NotFound { kind: KIND, name: id.to_owned() })
 }
 
-/// Checks that the schema does not exist and that the account is below its schema limit.
+/// Checks that the schema does not exist and fits within the account's limits on schema count and total size.
 fn check_new(view: &AccountView, limits: AccountLimits, schema: &Schema) -> Result<(), ChangeError> {
     if view.schema(&schema.id).is_some() {
         return Err(ChangeError::Exists { kind: KIND, name: schema.id.clone() });

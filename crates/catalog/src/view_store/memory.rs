@@ -24,7 +24,7 @@ struct Disk {
 }
 
 impl MemoryView {
-    /// Returns an independent copy with the contents that would survive a crash.
+    /// Returns an independent copy, including unflushed records.
     #[must_use]
     pub fn detached(&self) -> Self {
         let disk = self.disk.lock().clone();

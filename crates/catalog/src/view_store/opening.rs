@@ -243,7 +243,7 @@ impl ViewDirectory<'_> {
     }
 }
 
-/// Returns the view's log index, if the log contains or has purged exactly that entry. Blocking.
+/// Returns the view's log index, if the view's position is in the log or is the last purged position. Blocking.
 fn check_position(stored: &StoredView, log: &Log) -> Result<u64, RebuildReason> {
     let Some(position) = stored.position else { return Err(RebuildReason::Missing) };
     let bounds = log.bounds();

@@ -101,7 +101,7 @@ impl StoredView {
     }
 
     /// Returns the operations that update the store from `self` to `next`, with the header last, and the resulting
-    /// state.
+    /// stored view.
     pub(super) fn advance(&self, next: &Applied, identity: Identity) -> (Vec<Operation>, Self) {
         let mut difference = Difference { operations: Vec::new(), digest: self.digest };
         // An empty store has no record for the initial cluster view.
@@ -140,7 +140,7 @@ fn sum_of(key: &[u8], value: &[u8]) -> u128 {
     hash.update(key);
     hash.update(value);
     let hash: [u8; 32] = hash.finalize().into();
-    u128::from_be_bytes(*hash.first_chunk().expect("32 bytes begin with 16"))
+    u128::from_be_bytes(*hash.first_chunk().expect("a SHA-256 digest is longer than 16 bytes"))
 }
 
 /// Objects of one kind in a view.

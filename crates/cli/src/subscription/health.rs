@@ -17,7 +17,7 @@ use crate::{
 /// The page size for listing subscription stats.
 const PAGE_SIZE: u32 = 1000;
 
-/// A subscription and the outcomes of its events.
+/// A subscription and its delivery stats.
 pub(crate) struct SubscriptionHealth {
     pub(crate) subscription: v1::Subscription,
     /// The stats, or the error that prevented fetching them.

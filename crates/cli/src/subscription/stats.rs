@@ -15,7 +15,6 @@ pub(super) async fn run(id: String, session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fetches a subscription's stats.
 pub(super) async fn get(id: &str, session: &Session) -> Result<v1::SubscriptionStats, Failure> {
     let attempted = format!("get the stats of subscription {id}");
     let request = v1::GetSubscriptionStatsRequest { id: id.to_owned() };

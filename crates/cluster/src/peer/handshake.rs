@@ -58,7 +58,7 @@ pub(crate) enum HandshakeError {
     Io(#[from] io::Error),
     #[error("the address is not a Fanfare peer port, or the node runs an incompatible version")]
     Foreign,
-    /// A rejection. The reason is logged on both nodes.
+    /// One node rejected the other for this reason.
     #[error("{0}")]
     Rejected(String),
 }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::{net::TcpListener, sync::Semaphore, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{TcpTransport, accepted};
+use super::{TcpTransport, inbound};
 
 /// The limit on concurrent connections. Each peer uses four, plus any abandoned ones that have not timed out yet.
 const CONNECTIONS_MAX: usize = 256;
@@ -17,7 +17,7 @@ pub(super) async fn run(listener: TcpListener, transport: TcpTransport, stop: Ca
     let tasks = TaskTracker::new();
     stop.run_until_cancelled(async {
         loop {
-            let permit = permits.clone().acquire_owned().await.expect("never closed");
+            let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
             match listener.accept().await {
                 Ok((socket, address)) => {
                     let (transport, stop) = (transport.clone(), stop.clone());

@@ -124,7 +124,7 @@ impl PeerConnection for OutboundPeer {
 /// Waits for queue capacity for `body`. A body larger than the queue reserves the whole queue.
 async fn reserve_capacity(bytes: &Arc<Semaphore>, body: &Payload) -> OwnedSemaphorePermit {
     let wanted = u32::try_from(body.len()).unwrap_or(u32::MAX).min(QUEUE_BYTES_MAX);
-    bytes.clone().acquire_many_owned(wanted).await.expect("never closed")
+    bytes.clone().acquire_many_owned(wanted).await.expect("the semaphore is never closed")
 }
 
 impl Dialer {

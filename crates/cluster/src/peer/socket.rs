@@ -50,7 +50,7 @@ pub(super) async fn connect(address: &str, tls: Option<&PeerTls>) -> io::Result<
     let secured = TlsConnector::from(tls.client.clone()).connect(name, plain().await?).await;
     match secured {
         Ok(secured) => Ok(Either::Right(secured.into())),
-        // A peer without TLS closes the connection after the first byte.
+        // A peer without TLS closes the connection when it reads a TLS handshake instead of a greeting.
         Err(error) if !is_strict && is_closed(&error) => Ok(Either::Left(plain().await?)),
         Err(error) => Err(io::Error::new(error.kind(), format!("TLS handshake failed: {error}"))),
     }

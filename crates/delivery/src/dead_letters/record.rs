@@ -4,7 +4,7 @@
 //! magic "FFDL" | version u8 = 2 | subscription 16 | epoch u64 | partition u16 | offset u64 | append_time u64
 //! | time u64 | attempts u32 | reason u8 | detail length u32, UTF-8 | event, to the end
 //! ```
-//! Fields as in `fanfare-codec`, numbers little-endian. The log's checksums cover the record.
+//! Fields use the `fanfare-codec` encoding, with little-endian integers. The log's checksums cover the record.
 
 use bytes::Bytes;
 use fanfare_codec::{Malformed, Reader, Writer};
@@ -31,7 +31,7 @@ pub struct DeadLetter {
     pub attempts: u32,
     /// When the event was dead-lettered.
     pub time: Timestamp,
-    /// The partition of the stream `events` that stored the event.
+    /// The `events` partition that stored the event.
     pub partition: u16,
     /// The event's offset in `partition`.
     pub offset: Offset,

@@ -1,4 +1,4 @@
-//! Access to the `dead-dead_letters` stream. A dead letter is written before its event is settled as dead-lettered.
+//! Access to the `dead-letters` stream. A dead letter is written before its event is settled as dead-lettered.
 
 use std::ops::Range;
 
@@ -76,8 +76,8 @@ impl DeadLetterStream {
             .map(|dead_letter| dead_letter.settled_as))
     }
 
-    /// Returns the listed dead letters within `range` that `matches` selects. Undecodable ones are skipped and stay in
-    /// the queue.
+    /// Returns the next page of the subscription's dead letters within `range` that `matches` selects and that were not
+    /// redriven or purged. Undecodable ones are skipped and stay in the queue.
     ///
     /// # Errors
     /// Fails if the partition cannot be read.
@@ -112,8 +112,8 @@ impl DeadLetterStream {
         Ok(StoredDeadLetterPage { dead_letters, next: chunk.next.max(from.plus(1)).min(range.end) })
     }
 
-    /// Returns the partition that stores the account's dead letters and redrives. If the stream has no partitions yet, the
-    /// id does not resolve in the directory.
+    /// Returns the partition that stores the account's dead letters and redrives. If the stream has no partitions yet,
+    /// the id does not resolve in the directory.
     #[must_use]
     pub fn partition_of(&self, account: AccountId) -> PartitionId {
         let partitions = self.directory.partitions_of(Stream::DeadLetters);

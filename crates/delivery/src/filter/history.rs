@@ -86,7 +86,7 @@ impl AttachedFilters {
 #[derive(Debug)]
 pub(crate) struct FilterHistory {
     revision: u64,
-    /// As in [`AttachedFilters`].
+    /// The filters in offset order, each with the offset at which it starts. Never empty.
     spans: Box<[(Offset, Filter)]>,
     pub(crate) includes_subaccounts: bool,
 }

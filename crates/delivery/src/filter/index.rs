@@ -112,7 +112,7 @@ impl<S> FilterIndex<S> {
         }
     }
 
-    /// Removes the filters of the subscription `id` from the account and from its family, if it has any.
+    /// Removes the subscription's filters, if any, from the indexes of the account and its family.
     pub fn remove(&mut self, account: AccountId, id: SubscriptionId) {
         self.remove_from(account, id);
         self.remove_from(account.family(), id);

@@ -1,4 +1,4 @@
-//! The storage format of a filter. The partition stores it as an attachment's opaque spec.
+//! The storage format of a filter. The partition stores it as opaque bytes in an attachment.
 //!
 //! ```text
 //! version u16 = 3 | revision of a repoint u64, or 0
@@ -114,9 +114,9 @@ impl FilterRecord {
     }
 }
 
-/// Length of the name and the pinned flag.
+/// The minimum encoded size of an event type: the name's length field and the pinned flag.
 const TYPE_BYTES_MIN: usize = 4 + 1;
-/// Length of the prefix.
+/// The minimum encoded size of a prefix: its length field.
 const PREFIX_BYTES_MIN: usize = 4;
 
 impl FromIterator<(String, Option<u32>)> for FilterRecord {

@@ -24,7 +24,7 @@ use crate::subscription::{
 
 /// The maximum encoded size of an advance, which must fit in one log entry.
 const ADVANCE_BYTES_MAX: usize = 1 << 20;
-/// The part of an advance for subscriptions with new matches.
+/// The share of an advance that is reserved for subscriptions with new matches.
 pub(super) const MATCHED_BYTES_MAX: usize = ADVANCE_BYTES_MAX / 2;
 
 /// The content of one advance.

@@ -84,7 +84,7 @@ struct Match<'a> {
     subscription: &'a Arc<Subscription>,
     reach: AccountScope,
     slot: SlotId,
-    /// Index among the chosen events.
+    /// An index into the list of [`Chosen`] events.
     event: usize,
     pin: &'a Option<Arc<SchemaPin>>,
 }

@@ -124,7 +124,8 @@ impl PartitionLeader {
         enough
     }
 
-    /// Updates these subscriptions, their index entries and their pending changes to match the last processed catalog.
+    /// Updates the given subscriptions, their index entries and their pending changes to match the last processed
+    /// catalog.
     pub(super) fn sync_subscriptions(&mut self, ids: &BTreeSet<(AccountId, SubscriptionId)>) {
         self.pipeline.changes.retain(|change| !ids.contains(&(change.account(), change.subscription())));
         let (seen, here) = (self.seen.clone(), self.context.partition.id().index);

@@ -52,7 +52,7 @@ struct Worker {
     /// The filters as of the last tick.
     filters: Option<Arc<FilterHistory>>,
     permits: SinkPermits,
-    /// Changes of the sink's circuit breaker.
+    /// Watches the sink's circuit breaker for changes.
     breaker: Option<BreakerWatch>,
     memory: MemoryTurn,
     attempts_running: usize,
@@ -104,7 +104,7 @@ enum Next {
     End,
 }
 
-/// Starts the worker of the subscription.
+/// Spawns the subscription's worker task.
 pub(super) fn spawn(context: &Arc<LeaderContext>, subscription: &Arc<Subscription>) {
     let worker = Worker {
         context: context.clone(),
@@ -168,7 +168,8 @@ impl Worker {
         }
     }
 
-    /// Yields to other tasks while the subscription lags, and measures the scheduler delay.
+    /// Yields to other tasks after freeing contended sink capacity, or while the subscription lags. In the latter case,
+    /// it also measures the scheduler delay.
     async fn yield_if_needed(&mut self) {
         // Otherwise this worker could repeatedly retake the capacity before the others are woken.
         if self.breaker.as_mut().is_some_and(|watched| std::mem::take(&mut watched.has_freed_capacity)) {
@@ -363,8 +364,8 @@ impl Worker {
                 events,
                 origin: Origin::Live,
             };
-            // A pause, a deletion or a sink change is acknowledged as soon as it reaches the subscription, so no request may
-            // start after that.
+            // A pause, a deletion or a sink change is acknowledged as soon as it reaches the subscription, so no
+            // request may start after that.
             let outcomes = attempt.send(|| subscription.sends_to(&open)).await;
             drop(catch_up_permit);
             let results = items.into_iter().zip(outcomes);

@@ -27,7 +27,7 @@ pub struct DeadLetterFilter {
 }
 
 impl DeadLetterFilter {
-    /// Limit of [`Self::ids`].
+    /// The maximum size of [`Self::ids`].
     pub const IDS_MAX: usize = 1_000;
 
     /// Returns the redrive's filter, or `None` if this binary cannot decode it.

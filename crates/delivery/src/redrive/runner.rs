@@ -47,7 +47,7 @@ struct RedriveWork {
     id: RedriveId,
 }
 
-/// Runs until `cancel`, or until delivery drains.
+/// Runs the partition's redrives whenever this node leads it, until `cancel` is triggered or delivery drains.
 pub(crate) async fn run(context: Arc<DeliveryContext>, partition: Partition, cancel: CancellationToken) {
     let mut role = partition.role();
     loop {

@@ -94,7 +94,8 @@ impl DeadLetterSender<'_> {
             };
             let outcomes = attempt.send(|| self.sends_to(sink)).await;
             let next = self.record(stored, sink, &outcomes[0], &mut failures);
-            // Release the ticket only after recording the outcome. Otherwise a failed probe would be repeated immediately.
+            // Release the ticket only after recording the outcome. Otherwise a failed probe would be repeated
+            // immediately.
             drop(ticket);
             match next {
                 ControlFlow::Break(fate) => return fate,
@@ -117,7 +118,8 @@ impl DeadLetterSender<'_> {
         Some(Target { account, subscription, sink, capabilities })
     }
 
-    /// Returns false if the redrive was stopped, the subscription paused or the sink changed since `sink` was looked up.
+    /// Returns false if the redrive was stopped, the subscription paused or the sink changed since `sink` was looked
+    /// up.
     fn sends_to(&self, sink: &Arc<OpenSink>) -> bool {
         self.target().is_some_and(|target| Arc::ptr_eq(&target.sink, sink))
     }
@@ -145,7 +147,8 @@ impl DeadLetterSender<'_> {
         })
     }
 
-    /// Waits for the sink's circuit breaker and limits. Returns `None` if the caller must look up the sink and try again.
+    /// Waits for the sink's circuit breaker and limits. Returns `None` if the caller must look up the sink and try
+    /// again.
     async fn admit(&self, sink: &Arc<OpenSink>) -> Option<(SinkPermit, AttemptTicket)> {
         let mut changes = sink.breaker.watch();
         let allowed = sink.breaker.lock().allowed(self.context.now_ms());
@@ -170,7 +173,8 @@ impl DeadLetterSender<'_> {
         Some((permit, sink.breaker.clone().ticket(breaker.start_attempt())))
     }
 
-    /// Records an outcome in the sink's circuit breaker. Returns the final result, or the delay before the next attempt.
+    /// Records an outcome in the sink's circuit breaker. Returns the final result, or the delay before the next
+    /// attempt.
     fn record(
         &self,
         stored: &StoredDeadLetter,

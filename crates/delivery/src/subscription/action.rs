@@ -12,7 +12,7 @@ use crate::{backoff::probe_delay_ms, judgement::Allowed};
 
 /// The maximum size of the parked events that one sweep reads.
 const SWEEP_BYTES_MAX: usize = 1 << 20;
-/// A failed dead letter write is retried after the delay of a probe that has failed this many times.
+/// The retry delay for a failed dead letter write equals the probe delay after this many failed probes.
 const DEAD_LETTER_BACKOFF: u32 = 2;
 
 impl ReadAction {

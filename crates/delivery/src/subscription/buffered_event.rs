@@ -56,7 +56,7 @@ pub(crate) enum SchemaCheck {
     Unchecked(Option<Arc<SchemaPin>>),
     /// The event is delivered with this `dataschema`, or with its own.
     Passed(Option<Arc<str>>),
-    /// The reason why the event must not be delivered.
+    /// The check failed for the given reason, so the event must not be delivered.
     Failed(Arc<str>),
     /// An earlier leader wrote the event's dead letter but did not replicate the settlement.
     DeadLettered(Reason),

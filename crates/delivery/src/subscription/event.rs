@@ -64,7 +64,7 @@ pub(crate) enum SubscriptionEvent {
         offset: Offset,
         append_time: Timestamp,
     },
-    /// The subscription was deleted, so no new work starts.
+    /// The subscription was deleted or replaced by a new epoch, so no new work starts.
     Detached,
     /// The last proposed progress was applied.
     Advanced,
@@ -150,7 +150,7 @@ pub(crate) enum Reloaded {
     Loaded(BufferedEvent),
     /// There was no memory for the event. No later event is loaded either.
     Left(EventSummary),
-    /// The event no longer matches.
+    /// The event is missing from the log or no longer matches.
     Unmatched,
 }
 
@@ -182,7 +182,7 @@ pub(crate) struct CheckedEvent {
 
 /// External values that the state machine's decisions depend on.
 pub(crate) struct Inputs<'a> {
-    /// Monotonic.
+    /// The current time on the monotonic clock.
     pub(crate) now_ms: u64,
     /// Exclusive end of the events that the fan-out has read or is handing over.
     pub(crate) fan_out_offset: Offset,
@@ -238,6 +238,6 @@ pub(crate) struct Actions {
     pub(crate) progressed: bool,
     /// Whether the next read is waiting for memory. Set by a tick.
     pub(crate) awaits_memory: bool,
-    /// Time of the next tick if nothing happens before. Set by a tick.
+    /// The time of the next tick, unless an input arrives first. Set by a tick.
     pub(crate) wake_at_ms: Option<u64>,
 }

@@ -18,7 +18,7 @@ pub(super) struct LogPosition {
     counts_from: Option<Offset>,
     /// Whether the replicated attachment still says that the subscription counts its own matches.
     needs_join: bool,
-    /// Whether the cursor was restored and some of its events have not been reloaded yet.
+    /// Whether the cursor was restored and has not been checked for lost events yet.
     restored: bool,
     /// The earliest time for the next read after a failed one.
     read_retry_at_ms: u64,
@@ -53,7 +53,7 @@ struct Backlog {
     reading: bool,
     /// The next read starts when `read_ahead` shrinks to this length, which is half the last read.
     prefetch_at: usize,
-    /// Append time of the last event known at `read_to`.
+    /// The append time of the last event that could not be admitted to the window.
     append_time: Option<Timestamp>,
 }
 
@@ -272,7 +272,7 @@ impl LogPosition {
         }
     }
 
-    /// Returns true once all events in a restored cursor have been reloaded.
+    /// Returns true once a subscription with a restored cursor has caught up with the fan-out.
     pub(super) fn has_reread_restored(&self) -> bool {
         self.restored && self.is_live()
     }

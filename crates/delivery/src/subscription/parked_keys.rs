@@ -161,7 +161,7 @@ impl ParkedKeys {
         self.index.by_from.iter().find_map(|(_, key)| self.keys[key].append_time)
     }
 
-    /// Returns the numbers of keys that [`Self::propose`] would list.
+    /// Returns the numbers of parked and released keys that [`Self::propose`] would list.
     pub(super) fn unproposed(&self) -> (usize, usize) {
         (self.changed.len(), self.released.len())
     }

@@ -50,7 +50,7 @@ pub(super) enum Candidate {
 pub(super) enum Mode {
     Active,
     Paused,
-    /// The subscription was deleted, so no new work starts.
+    /// The subscription was deleted or replaced by a new epoch, so no new work starts.
     Detached,
 }
 
@@ -145,7 +145,7 @@ impl SubscriptionState {
     /// Handles an input. Only [`SubscriptionEvent::Tick`] and [`SubscriptionEvent::PermitGranted`] add work to
     /// `actions`, because the other inputs may come from tasks that do not run actions.
     pub(crate) fn on(&mut self, event: SubscriptionEvent, inputs: &mut Inputs<'_>, actions: &mut Actions) {
-        // A detached subscription still replicates the progress that was made before.
+        // A detached subscription still replicates the progress that it has already made.
         if self.mode == Mode::Detached && !matches!(event, SubscriptionEvent::Advanced) {
             return;
         }
@@ -308,8 +308,8 @@ impl SubscriptionState {
         }
     }
 
-    /// Admits the event to the window, or counts it under its key if the key is parked. Returns the event if the window
-    /// is full.
+    /// Admits the event to the window, or counts it under its key if the key is parked. Returns the event if it cannot
+    /// be admitted yet.
     fn offer(&mut self, event: BufferedEvent, inputs: &Inputs<'_>) -> Result<(), BufferedEvent> {
         if self.position.is_for_later_sink(event.offset) {
             return Err(event);
@@ -410,7 +410,7 @@ impl SubscriptionState {
         }
     }
 
-    /// Settles an event of the window or the first of a parked key.
+    /// Settles a window event or a parked key's first event.
     pub(super) fn settle(&mut self, item: &AttemptItem, outcome: Outcome, now_ms: u64) {
         let BufferedEvent { offset, key, .. } = item.event;
         if item.parked {

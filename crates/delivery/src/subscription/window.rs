@@ -17,7 +17,6 @@ use super::{
 /// The maximum number of events per schema check action.
 const CHECKS_MAX: usize = 16;
 
-/// Limits of a window.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub(crate) events: usize,

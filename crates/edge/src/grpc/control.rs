@@ -20,7 +20,7 @@ use tonic::{Request, Status};
 pub(super) use self::activity::ActivityLogs;
 use crate::{auth, problem::Problem};
 
-/// Implements every control service. Cheap to clone.
+/// Implements every control service except `ActivityService`. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct ControlServices {
     control: Control,

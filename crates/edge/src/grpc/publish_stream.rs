@@ -65,7 +65,7 @@ enum StreamItem {
 struct StreamBatch {
     requests: Vec<PendingRequest>,
     inflight: InflightBatch,
-    /// Permits from the stream's window and the node's memory budget. They are released when the response is sent.
+    /// Permits from the stream's window and the node's memory budget. They are released once the response is queued.
     permits: Vec<OwnedSemaphorePermit>,
 }
 

@@ -63,7 +63,8 @@ impl Generator {
         operation
     }
 
-    /// A method's additional route omits the path parameter and so addresses the default resource.
+    /// Returns `name`, with the suffix `Default` for a method's additional route. That route omits the path parameter
+    /// and so addresses the default resource.
     fn unique_operation_id(&self, name: &str) -> String {
         let paths = self.document["paths"].as_object().into_iter().flat_map(Map::values);
         let mut operations = paths.filter_map(Value::as_object).flat_map(Map::values);

@@ -37,7 +37,8 @@ pub(super) const STREAMING_CALL: &str = "/fanfare.v1.PublisherService/PublishStr
 pub(super) const CHECK_CALL: &str = "/grpc.health.v1.Health/Check";
 const CHECKS_MAX: usize = 4;
 const CHECK_BYTES_MAX: usize = 16 << 10;
-/// Methods that need no API key have their own small limits, so that they cannot starve authenticated requests.
+/// The path prefix of the standard gRPC services, which need no API key. They have their own small limits, so that they
+/// cannot starve authenticated requests.
 const OPEN_CALLS: &str = "/grpc.";
 const OPEN_REQUESTS_MAX: usize = 64;
 const OPEN_BYTES_MAX: usize = 1 << 20;

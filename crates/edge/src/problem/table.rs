@@ -238,7 +238,7 @@ impl Condition {
             | Self::SchemaTooLarge
             | Self::SchemaTooCostly
             | Self::SchemaRemoteReference => Some(91201),
-            // Twilio's API has no publishing, reading or replication.
+            // The remaining conditions have no equivalent in Twilio's API.
             _ => None,
         }
     }

@@ -14,7 +14,7 @@ use super::{
     subscriptions::{check_type, types_empty, types_error, version},
 };
 
-/// A code from Twilio's error dictionary.
+/// The Twilio error code returned when the subscription already includes the event type.
 const TYPE_TWICE: u32 = 91101;
 
 pub(super) async fn list(call: &Call) -> Result<TwilioResponse, TwilioError> {

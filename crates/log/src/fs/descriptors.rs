@@ -12,7 +12,7 @@ const RESERVE_MAX: usize = 16;
 const WAIT_MAX: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Open files that only hold the descriptors. The limit is per process, so all logs share one reserve.
+/// Placeholder files that keep descriptors reserved. The limit is per process, so all logs share one reserve.
 static RESERVE: Mutex<Vec<fs::File>> = Mutex::new(Vec::new());
 
 /// Retries `open` while descriptors are exhausted, first by releasing reserved ones and then by waiting up to

@@ -9,7 +9,7 @@
 //! per frame: byte u64 | base offset u64 | nonce u64 | chain u32              locations, 144 in a block
 //! per key and frame: key u64 | number u32                                    postings, ascending, 336 in a block
 //! ```
-//! Header and directory stay in memory while the file is in use; blocks are read and verified one at a time.
+//! The header and directory stay in memory while the file is in use. Blocks are read and verified one at a time.
 use std::{io, ops::Range, path::Path, sync::Arc};
 
 use fanfare_codec::{Malformed, Reader, Writer};

@@ -32,7 +32,8 @@ pub struct FrameStart {
 #[derive(Clone, Debug, Default)]
 pub struct KeyedFrames {
     pub frames: Vec<Frame>,
-    /// Where to continue: after this part, or at its first frame if it was read backwards.
+    /// Where to continue: after this part, or at its first frame if it was read backwards. If a backward read finds no
+    /// frames, `base_offset` is 0.
     pub next: FrameStart,
 }
 

@@ -15,7 +15,7 @@ pub(super) trait Postings {
     fn numbers(&mut self, key: IndexKey, range: Range<u32>, max: usize) -> io::Result<Vec<u32>>;
     /// Returns the last frame in `range` that has exactly this key.
     fn last_number(&mut self, key: IndexKey, range: Range<u32>) -> io::Result<Option<u32>>;
-    /// Returns the last frame whose base offset is at or below `offset`.
+    /// Returns the frame that contains `offset`, or `None` if the covered frames do not contain it.
     fn number_of_offset(&mut self, offset: u64) -> io::Result<Option<u32>>;
 }
 

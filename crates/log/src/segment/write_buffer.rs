@@ -1,4 +1,5 @@
-//! A buffer for vectored writes to one file. Small parts are copied together, and large parts are written in place.
+//! A buffer for vectored writes to one file. Small parts are copied together, and large parts are written without
+//! copying.
 
 use std::{io, io::IoSlice, ops::Range};
 

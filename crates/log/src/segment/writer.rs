@@ -22,7 +22,7 @@ use crate::{
     written::{DirtyFile, WrittenRange},
 };
 
-/// Smallest synced range worth handing to the page cache for eviction.
+/// The smallest synced range that is worth evicting from the page cache.
 const WRITEBACK_BYTES_MIN: u64 = 1024 * 1024;
 /// The capacity of `placed` that is retained between rounds.
 const PLACED_KEPT: usize = 256;

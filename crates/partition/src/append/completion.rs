@@ -72,7 +72,7 @@ impl AppendCompletion {
         self.outcome.is_closed()
     }
 
-    /// Returns true if an earlier append in the same sequence failed.
+    /// Returns true if an earlier append in the same sequence failed with a retryable error.
     pub(crate) fn is_invalidated(&self) -> bool {
         self.order.as_ref().is_some_and(OrderToken::is_invalidated)
     }

@@ -59,7 +59,7 @@ pub(crate) struct LeaderDisk {
 }
 
 impl LeaderDisk {
-    /// The disk counts as full below `reserve_bytes`.
+    /// Creates the monitor. The disk counts as full when less than `reserve_bytes` are free.
     pub(crate) fn new(partition: PartitionId, store: Store, reserve_bytes: u64) -> Self {
         let condition = DiskCondition::Well;
         Self { partition, store, reserve_bytes, checked_at: None, condition, given_up: None }

@@ -88,7 +88,7 @@ impl AppendOrder {
 
 impl OrderState {
     fn is_invalidated(&self) -> bool {
-        // Relaxed is sufficient, because only the writer sets the flag and makes binding decisions based on it.
+        // Relaxed: the flag guards no other memory, and the task that sets it is the one that enforces it.
         self.is_invalidated.load(Ordering::Relaxed)
     }
 }

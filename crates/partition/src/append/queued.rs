@@ -21,7 +21,7 @@ pub(crate) struct Request {
     pub(crate) completion: AppendCompletion,
 }
 
-/// An append that waits for a leader.
+/// An append that is waiting for a leader.
 pub(crate) struct WaitingAppend {
     pub(crate) request: Request,
     /// The append is rejected if there is still no leader at this time.

@@ -131,7 +131,7 @@ impl AccountBytes {
         self.total = self.total.saturating_add(bytes);
     }
 
-    /// Removes what [`Self::add`] added.
+    /// Subtracts `bytes` from the account, saturating at zero.
     pub(crate) fn remove(&mut self, account: AccountId, bytes: u64) {
         let Some(account_bytes) = self.by_account.get_mut(&account) else { return };
         let removed = bytes.min(*account_bytes);

@@ -9,7 +9,7 @@ use fanfare_model::AccountId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// An idle account may burst by this much time's worth of its rate.
+/// Burst allowance, expressed as time at the account's rate.
 const BURST: Duration = Duration::from_secs(1);
 /// Once this many accounts are tracked, adding another removes those that have no debt.
 const ACCOUNTS_KEPT: usize = 1024;

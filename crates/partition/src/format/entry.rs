@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! version u16 | zero u16 | sections u32 | table crc u32                        entry head, 12 bytes
-//! account 16 | shard epoch u32 | base delta u32 | count u32 | body length u32 | body crc u32      per section, 36 bytes
+//! account 16 | shard epoch u32 | base delta u32 | count u32 | body length u32 | body crc u32    per section, 36 bytes
 //! id hash 16 | key hash u64 | checksum u32 | length u32                        per event, 32 bytes
 //! bodies, one after another: per event a varint length and the producer's bytes
 //! ```

@@ -1,4 +1,4 @@
-//! Fillers: empty entries that replace lost ones, which ensure that an offset is never reused for a different event.
+//! Fillers: empty entries that replace lost ones, so that an offset is never reused for a different event.
 //!
 //! A filler occupies the lost entry's offsets but holds no events. Readers skip it, and delivery settles any pending
 //! events in its range as unreadable.

@@ -50,7 +50,7 @@ pub struct ReadChunk {
 pub(crate) struct Reader {
     parts: ReaderParts,
     group: Group<Machine>,
-    /// Allows one full-log search at a time. An abandoned search holds the permit until it stops.
+    /// Allows one event search or backward read at a time. An abandoned search holds the permit until it stops.
     search_permits: Arc<Semaphore>,
     pub(crate) read_cache: ReadCache,
     /// Held while the read cache is filled from disk.

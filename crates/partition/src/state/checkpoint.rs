@@ -1,14 +1,15 @@
 //! The checkpoint format for accumulated state. It is versioned, self-contained and identical on every replica.
 //!
 //! ```text
-//! version u16 | stream u8 (1 events, 2 dead letters) | log start u64 | frontier u64 | last time u64 | anchor? (position 24, next offset u64)
+//! version u16 | stream u8 (`Stream::number`) | log start u64 | frontier u64 | last time u64 |
+//!            anchor? (position 24, next offset u64)
 //! count u32, per attached, ascending: subscription 16, account 16, epoch u64, from u64,
 //!            count u32, per filter, ascending: from u64, revision u64, size u32, filter
 //!            matched_to?, counters, record?
 //! count u32, per detached, ascending by account and time: account 16, subscription 16, epoch u64, time u64, counters
 //! retained bytes as in [`super::usage`]
-//! count u32, per redrive, ascending: start as in [`crate::state::command`], state u8, created u64, updated u64, position u64,
-//!            end u64, withdrawn u64, stayed u64, failure text
+//! count u32, per redrive, ascending: start as in [`crate::state::command`], state u8, created u64,
+//!            updated u64, position u64, end u64, withdrawn u64, stayed u64, failure text
 //! count u32, per range of withdrawn dead letters, ascending: start u64, end u64
 //! count u32, per subscription, ascending: subscription 16, redriven u64, purged u64
 //! ```

@@ -8,7 +8,8 @@
 //! 3 advance  term u64 | frontier u64 | count u32 | per cursor: subscription 16, epoch u64, matched u64,
 //!            matched_to?, settled count u32 and (outcome u8, reason u8, events u64) ascending, change?
 //!   change   record with the changed keys | count u32, released keys u64
-//!   record   read_to u64 | count u32, offsets u64 | count u32, (key u64, from u64, attempts u32, retry_in_ms u64, pending u64) |
+//!   record   read_to u64 | count u32, offsets u64 |
+//!            count u32, (key u64, from u64, attempts u32, retry_in_ms u64, pending u64) |
 //!            outage? (sink revision u64, reason u8, age_ms u64, probes u32, retry_after_ms u64)
 //! 4 trim     term u64 | to u64 | position (term u64, leader u64, index u64)
 //! 5 start redrive   id 16 | account 16 | subscription 16 | kind u8 | size u32, filter

@@ -12,7 +12,7 @@ pub struct Attachment {
     pub subscription: SubscriptionId,
     pub account: AccountId,
     pub epoch: u64,
-    /// Events at or above it are matched.
+    /// The first offset that is matched against the filters.
     pub from: Offset,
     /// Non-empty and strictly ascending by offset. Each filter applies up to the next one's `from`. It is kept until
     /// all events in its range are matched and settled, so that rereading an event gives the same match result.
@@ -29,14 +29,14 @@ pub struct Attachment {
 }
 
 impl Attachment {
-    /// Revision of the newest filter.
+    /// Returns the revision of the newest filter.
     #[must_use]
     pub fn filter_revision(&self) -> u64 {
         self.filters.last().expect("an attachment has a filter").revision
     }
 }
 
-/// A filter of events and the offset at which it took effect.
+/// An event filter and the offset at which it took effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttachedFilter {
     pub from: Offset,
@@ -52,7 +52,7 @@ pub struct AttachedFilter {
 /// - If it has a lower epoch, pending events are cancelled ([`Reason::Repointed`]) and the subscription restarts at
 ///   `start`.
 /// - If it has the same epoch and a lower filter revision, the new filter applies to future events and the cursor is
-///   kept. This fails with [`Rejection::Filter`](crate::Rejection::Filter) if too many earlier filters are still needed.
+///   kept. This fails with [`Rejection::Filter`](crate::Rejection::Filter) if too many old filters are still needed.
 /// - If it has the same epoch and the same or a higher filter revision, nothing changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attach {
@@ -141,7 +141,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// The stored form: (outcome, reason).
+    /// Returns the persisted `(outcome, reason)` pair.
     pub(crate) fn numbers(self) -> (u8, u8) {
         match self {
             Self::Delivered => (1, 0),
@@ -191,7 +191,7 @@ impl Reason {
         Self::Unreadable,
     ];
 
-    /// The name in the API and in metrics.
+    /// Returns the name used in the API and in metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

@@ -15,7 +15,7 @@ pub(crate) struct CursorLedger {
     window: Vec<Offset>,
     parked: BTreeMap<KeyHash, ParkedKey>,
     by_from: BTreeSet<(Offset, KeyHash)>,
-    /// Pending events of the parked keys.
+    /// Total number of pending events across all parked keys.
     parked_events: u64,
     outage: Option<SinkOutage>,
 }

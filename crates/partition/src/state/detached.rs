@@ -15,7 +15,7 @@ use crate::{
 const AGE_MAX_MS: u64 = 8 * 24 * 3_600_000;
 /// Maximum number of subscriptions per account. The oldest is evicted first.
 const PER_ACCOUNT_MAX: usize = 200;
-/// Maximum number of subscriptions in total. The account that has the most loses its oldest.
+/// Maximum number of subscriptions in total. At the limit, the account with the most has its oldest evicted.
 const DETACHED_MAX: usize = 4_000;
 
 /// Eviction depends only on entry timestamps and counts, so all replicas evict the same counters.
@@ -94,7 +94,7 @@ impl DetachedSubscriptions {
     }
 }
 
-/// The stored form, which [`super::checkpoint`] describes.
+/// Encoding and decoding. See [`super::checkpoint`] for the format.
 impl DetachedSubscriptions {
     pub(super) fn encode(&self, out: &mut Writer) {
         out.count(self.accounts.values().map(VecDeque::len).sum());

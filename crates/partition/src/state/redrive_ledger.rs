@@ -209,7 +209,7 @@ impl Redrives {
     }
 }
 
-/// The stored form, which [`super::checkpoint`] describes.
+/// Encoding and decoding. See [`super::checkpoint`] for the format.
 impl Redrives {
     pub(super) fn encode(&self, out: &mut Writer) {
         out.count(self.redrives.len());

@@ -31,7 +31,7 @@ pub(crate) struct SubscriptionLedger {
 pub(crate) struct CheckedAdvance {
     counters: Counters,
     matched_to: Option<Offset>,
-    /// The record's `read_to`; None if nothing is pending.
+    /// The record's `read_to`, or `None` if nothing is pending.
     read_to: Option<Offset>,
 }
 
@@ -153,7 +153,7 @@ impl SubscriptionLedger {
         Ok(())
     }
 
-    /// Drops the filters of offsets that will never be matched again.
+    /// Drops the filters that apply only to settled events.
     pub(crate) fn drop_settled_filters(&mut self, frontier: Offset) {
         let needed = self.unsettled_from(frontier);
         let filters = &self.attachment.filters;

@@ -85,7 +85,7 @@ impl RetainedBytes {
         }
     }
 
-    /// count u32, per bucket, ascending: end u64, count u32, per account, ascending: account 16, bytes u64
+    /// Writes `count u32, per bucket, ascending: end u64, count u32, per account, ascending: account 16, bytes u64`.
     pub(super) fn encode(&self, out: &mut Writer) {
         out.count(self.buckets.len());
         for bucket in &self.buckets {

@@ -1,7 +1,7 @@
 //! Changes a group's membership in safe steps.
 //!
 //! ```text
-//! missing ── added ──► learner ── has the log, and may vote ──► voter, and who is not wanted leaves
+//! missing ── added ──► learner ── caught up and allowed to vote ──► voter (unwanted members are removed)
 //! ```
 //! Each step is derived from the replicated membership, so a new leader resumes where the previous one stopped.
 

@@ -1,4 +1,4 @@
-//! Options of a group.
+//! Per-group checkpoint and snapshot options.
 
 #[derive(Clone, Copy, Debug)]
 pub struct GroupOptions {

@@ -21,7 +21,7 @@ use crate::{
 
 pub(crate) const CHECKPOINT_VERSION: u8 = 1;
 
-/// A machine's state at one moment.
+/// A state machine's encoded state and its log position.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Checkpoint {
     /// The last entry applied to the derived state.
@@ -130,14 +130,14 @@ pub(crate) struct Checkpoints {
     pub(crate) saving: tokio::sync::Mutex<()>,
 }
 
-/// Content of the checkpoint file.
+/// The result of reading a checkpoint file.
 pub(crate) enum StoredCheckpoint {
     Missing,
     Damaged(String),
     Intact(Checkpoint),
 }
 
-/// Name of the file that holds a group's checkpoint.
+/// Returns the name of a group's checkpoint file.
 pub(crate) fn file_name(group: GroupId) -> String {
     format!("checkpoint-{group}")
 }
@@ -170,7 +170,7 @@ impl Checkpoints {
         &self.file
     }
 
-    /// Reads the file.
+    /// Reads the checkpoint file on a blocking thread.
     pub(crate) async fn load(&self) -> Result<StoredCheckpoint, OpenError> {
         let (store, file) = (self.store.clone(), self.file.clone());
         self.environment.run_blocking(move || load(&store, &file)).await

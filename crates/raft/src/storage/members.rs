@@ -82,7 +82,7 @@ fn described(membership: &Membership) -> String {
     members.collect::<Vec<_>>().join(", ")
 }
 
-/// Name of the file that holds the record.
+/// Returns the name of a group's marker file.
 pub(crate) fn file_name(group: GroupId) -> String {
     format!("members-{group}")
 }

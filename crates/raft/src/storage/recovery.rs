@@ -66,7 +66,7 @@ impl Recovery<'_> {
         bounds.last.max(bounds.purged).is_none_or(|last| last.index < checkpoint.applied.index)
     }
 
-    /// Completes a snapshot install that crashed after saving the state but before purging the log.
+    /// Completes a snapshot install that was interrupted after saving the state but before purging the log.
     async fn finish_install(&self, checkpoint: &Checkpoint) -> io::Result<()> {
         let start = position_of(checkpoint.applied);
         if self.log.bounds().purged.is_some_and(|purged| purged.index >= start.index) {

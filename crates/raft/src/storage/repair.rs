@@ -19,10 +19,10 @@ use crate::{
     },
 };
 
-/// Damage of a group.
+/// The damage found in a group's log and checkpoint.
 #[derive(Clone, Debug, Default)]
 pub struct GroupDamage {
-    /// Damage of the group's log.
+    /// The damage found in the log.
     pub log: DamageReport,
     /// Why the state before the log start is lost, or `None` if it is intact or can be replayed.
     pub state: Option<String>,

@@ -82,7 +82,7 @@ impl MemoryNetwork {
         }
     }
 
-    /// Breaks the connections between two nodes just before the `nth` next message of `class` arrives.
+    /// Breaks the connections between two nodes just before the `nth` message of `class`, counting from now, arrives.
     pub fn break_link_before(&self, from: u64, to: u64, class: TrafficClass, nth: u64) {
         self.shared.link(from, to).state.break_before(class, nth);
     }

@@ -61,7 +61,7 @@ pub struct Message {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// Not worth an immediate retry.
+    /// The peer cannot be reached, so an immediate retry is unlikely to succeed.
     #[error("peer is unreachable: {reason}")]
     Unreachable { reason: String },
     /// The connection broke while the request was in flight.

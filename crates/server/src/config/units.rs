@@ -24,7 +24,7 @@ impl ByteSize {
         Self(count << 10)
     }
 
-    /// Saturates at `u32::MAX`. Valid settings are far below that.
+    /// Saturates at `u32::MAX`.
     pub(crate) fn as_u32(self) -> u32 {
         u32::try_from(self.0).unwrap_or(u32::MAX)
     }

@@ -148,7 +148,8 @@ impl Drop for DevNode {
     }
 }
 
-/// Returns the gRPC and peer addresses of three nodes. Free ports are saved, because the cluster must keep them.
+/// Returns the gRPC and peer addresses of three nodes. Automatically chosen ports are saved, because the cluster must
+/// use the same ports after a restart.
 fn ports(folder: &Path, first: u16) -> anyhow::Result<Vec<(SocketAddr, SocketAddr)>> {
     let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     if first > 0 {

@@ -69,7 +69,7 @@ impl DevReceiver {
         self.address
     }
 
-    /// Returns the next received event, or `None` once the receiver has stopped. This method is cancel safe.
+    /// Waits for the next received event. This method is cancel safe.
     pub(crate) async fn next(&mut self) -> Option<ReceivedEvent> {
         self.events.recv().await
     }

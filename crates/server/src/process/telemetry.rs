@@ -1,4 +1,4 @@
-//! Log output and format. The subscriber and the crypto provider are the only global state in the process.
+//! Log output and format.
 
 use std::io::{self, IsTerminal};
 

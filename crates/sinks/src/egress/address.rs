@@ -71,7 +71,7 @@ const TRANSLATED_LOCALLY: NetworkV6 = v6(0x64, 0xff9b, 1, 48);
 /// 6to4 addresses, in which an IPv4 address directly follows the prefix.
 const SIX_TO_FOUR: NetworkV6 = v6(0x2002, 0, 0, 16);
 
-/// Returns the IPv4 address embedded in `address`, or `address` itself if there is none.
+/// Returns the IPv4 address in an IPv4-mapped or NAT64 (`64:ff9b::/96`) address. Any other address is unchanged.
 pub(super) fn effective(address: IpAddr) -> IpAddr {
     let IpAddr::V6(six) = address else { return address };
     let bits = six.to_bits();

@@ -43,7 +43,7 @@ impl Default for ConnectionLimits {
     }
 }
 
-/// The node's budget of connections and look-ups. Cheap to clone.
+/// The node's budget of connections and DNS lookups. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct EgressBudget {
     connections: FairLimiter<AccountId>,

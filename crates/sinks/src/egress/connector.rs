@@ -27,7 +27,7 @@ use super::{
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of a host's addresses to dial. All of its addresses are checked.
 const ADDRESSES_DIALLED_MAX: usize = 8;
-/// Head start of each address over the next one (RFC 8305, 5).
+/// The delay between connection attempts to successive addresses (RFC 8305, section 5).
 const HEAD_START: Duration = Duration::from_millis(100);
 
 /// An open connection to a destination, encrypted if its scheme is `https`.
@@ -92,7 +92,7 @@ impl Connector {
         &self.budget
     }
 
-    /// Connects to the host of `origin` within `limit`, at most 5 s.
+    /// Connects to the host of `origin` within `limit` or [`CONNECT_TIMEOUT`], whichever is shorter.
     pub(crate) async fn connect(&self, origin: &Uri, limit: Duration) -> Result<OpenConnection, DialError> {
         let limit = limit.min(CONNECT_TIMEOUT);
         timeout(limit, self.open(origin)).await.unwrap_or(Err(DialError::Timeout(limit)))

@@ -37,8 +37,8 @@ pub(crate) fn parse_url(text: &str, policy: &EgressPolicy) -> Result<Url, UrlErr
     if text.len() > URL_CHARS_MAX {
         return Err(UrlError::TooLong);
     }
-    // The URL standard drops some of these characters silently and reads '\' as '/'. Another parser could then see
-    // another host than this check does.
+    // The URL standard silently drops some of these characters and reads '\' as '/', so another parser could find a
+    // different host than the one checked here.
     if text.chars().any(|symbol| symbol.is_control() || symbol.is_whitespace()) {
         return Err(UrlError::Character("white space or control characters"));
     }

@@ -44,7 +44,7 @@ impl NetworkStack for SystemNetwork {
 /// An open connection.
 pub enum Socket {
     Tcp(TcpStream),
-    /// One end of a pipe in memory, in a simulation.
+    /// One end of an in-memory pipe, used in simulations.
     Memory(DuplexStream),
 }
 

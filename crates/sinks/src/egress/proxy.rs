@@ -1,4 +1,4 @@
-//! The operator's HTTP proxy, through which sinks connect by `CONNECT`.
+//! The operator's HTTP proxy, through which sinks open `CONNECT` tunnels.
 
 use std::{
     fmt, io,
@@ -18,7 +18,7 @@ use super::{
 /// The maximum size of the status line and headers of the proxy's response.
 const HEAD_BYTES_MAX: usize = 8 * 1024;
 
-/// An HTTP proxy for all connections of sinks.
+/// An HTTP proxy for all sink connections.
 #[derive(Clone)]
 pub struct EgressProxy {
     /// The proxy's URL, with its credentials as user info.
@@ -74,7 +74,7 @@ impl EgressProxy {
         let credentials = credentials.expose();
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
         let set = self.url.set_username(user).and_then(|()| self.url.set_password(Some(password)));
-        set.expect("a URL with a host takes user info");
+        set.expect("a URL with a host can have user info");
         self
     }
 

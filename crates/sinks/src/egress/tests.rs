@@ -1,10 +1,10 @@
 use super::{destination::UrlError, *};
 
 fn allows(policy: &EgressPolicy, address: &str) -> bool {
-    policy.allows(address.parse().unwrap_or_else(|_| panic!("{address} is an address")))
+    policy.allows(address.parse().unwrap_or_else(|_| panic!("{address} is not an IP address")))
 }
 
-/// First and last address of each network that is not public, and the public addresses adjacent to the network.
+/// Checks the first and last address of each non-public network, and the public addresses on either side of it.
 #[test]
 fn boundaries_of_forbidden_networks_are_exact() {
     let policy = EgressPolicy::default();
@@ -110,7 +110,7 @@ fn operator_can_allow_networks_but_never_metadata_services() {
         ..EgressPolicy::default()
     };
     for allowed in ["10.0.0.1", "127.0.0.1", "::1", "fd00::1", "169.254.1.1"] {
-        assert!(allows(&open, allowed), "{allowed} was opened");
+        assert!(allows(&open, allowed), "{allowed} is in an allowed network");
     }
     for metadata in [
         "169.254.169.254",

@@ -5,10 +5,10 @@ use std::{ops::Range, time::Duration};
 
 use tokio::time::Instant;
 
-/// Time without a request that ends a burst.
+/// A pause of this length between requests ends a burst.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
-/// The times of the first and of the latest request since the last pause.
+/// The times of the first and the latest request since the last pause.
 #[derive(Default)]
 pub(super) struct Burst(Option<Range<Instant>>);
 

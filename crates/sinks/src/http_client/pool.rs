@@ -33,7 +33,7 @@ use crate::{
 /// The idle timeout. Many servers close idle connections after 5 s, so staying below that avoids most races with a
 /// close.
 const IDLE_MAX: Duration = Duration::from_secs(4);
-/// Time from the start of a burst in which its requests wait for a busy connection, if connections are scarce.
+/// How long after a burst starts its requests wait to reuse a busy connection, if connections are scarce.
 const REUSE_WAIT_MAX: Duration = Duration::from_millis(250);
 const CONNECTIONS_IDLE_MAX: usize = 256;
 /// The size of a connection's read buffer, which also limits the size of the response headers.
@@ -68,7 +68,7 @@ struct Idle {
     connections: VecDeque<IdleConnection>,
     /// Whether the task that closes expired idle connections is running.
     has_closer: bool,
-    /// Under this lock because each request takes it anyway.
+    /// Stored here because every request already takes this lock.
     burst: Burst,
 }
 
@@ -290,8 +290,8 @@ async fn exchange(
     }
 }
 
-/// Closes connections at the end of their idle time, or when the node runs short of connections.
-/// Ends when no connection is left; [`Pool::put_back`] starts the next one.
+/// Closes idle connections when they time out or the node runs short of connections. Returns when none are left, and
+/// [`Pool::put_back`] restarts the task when needed.
 async fn close_idle_connections(idle: Weak<Mutex<Idle>>, idle_max: Duration, budget: AccountBudget) {
     let mut is_evicted = false;
     while let Some(idle) = idle.upgrade() {

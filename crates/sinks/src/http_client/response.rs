@@ -198,15 +198,15 @@ mod tests {
     fn failure_shows_status_and_a_short_printable_excerpt() {
         let Outcome::Retry { why, .. } = outcome(StatusCode::BAD_GATEWAY, None, b"no\r\n\x1b[2Jupstream\xff")
         else {
-            panic!("502 is worth a retry")
+            panic!("a 502 must be retried")
         };
         assert_eq!((why.class, why.status), (Failure::HTTP_STATUS, 502));
         assert_eq!(why.message, "502 Bad Gateway: no   [2Jupstream\u{fffd}");
         let Outcome::SinkDown { why, .. } = outcome(StatusCode::FOUND, None, b"<html>") else {
-            panic!("a redirect is a wrong destination")
+            panic!("a redirect must mark the sink as down")
         };
         let Outcome::SinkDown { why: gone, .. } = outcome(StatusCode::GONE, None, b"bye") else {
-            panic!("a destination that is gone is an outage")
+            panic!("a 410 must mark the sink as down")
         };
         assert_eq!((gone.class, gone.status), (Failure::GONE, 410));
         assert!(gone.message.contains("correct the destination or delete"), "{}", gone.message);

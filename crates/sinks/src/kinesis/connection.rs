@@ -1,8 +1,8 @@
 //! The location of a stream and the credentials that write to it.
 //!
-//! The node's own credentials (environment, profile, container or instance) assume the sink's role. Without a role
-//! the node's credentials are used directly, if the operator allows that. The egress policy covers a tenant's
-//! `endpoint_override` only: the hosts of credentials and of the service belong to the operator and to Amazon.
+//! The node uses its own credentials (environment, profile, container or instance) to assume the sink's role. If the
+//! sink has no role, it uses them directly, provided that the operator allows it. The egress policy applies only to a
+//! tenant's `endpoint_override`, because the credential and service endpoints belong to the operator and to AWS.
 
 use std::{
     net::IpAddr,
@@ -39,7 +39,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(31);
 const SESSION_NAME: &str = "fanfare";
 
-/// A checked configuration.
+/// The validated settings for accessing a stream.
 #[derive(Clone)]
 pub(super) struct StreamAccess {
     arn: String,
@@ -77,7 +77,7 @@ impl EndpointPrivacy {
     }
 }
 
-/// Source of the node's own credentials.
+/// The source of the node's own credentials.
 #[derive(Clone)]
 enum NodeCredentials {
     Environment,

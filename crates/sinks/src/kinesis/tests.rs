@@ -21,7 +21,7 @@ pub(crate) const KIND: Kind = Kind {
         Arc::new(Kinesis { timeout: Duration::from_millis(timeout_ms.into()), ..sink(&config(url), &dev()) })
     },
     events: |seen| records(seen).into_iter().map(|(_, event)| event).collect(),
-    taken: |seen| put_records(seen, &|_| None),
+    accepted: |seen| put_records(seen, &|_| None),
     throttled: (400, r#"{"__type": "ProvisionedThroughputExceededException"}"#),
     credentials_expired: (400, r#"{"__type": "ExpiredTokenException"}"#),
 };
@@ -51,7 +51,7 @@ fn sink(config: &KinesisSink, policy: &EgressPolicy) -> Kinesis {
     Kinesis { access, client: OnceCell::new(), budget: fixture::budget(), timeout: TIMEOUT }
 }
 
-/// A service that handles `PutRecords`. `failing` gives the error code of an event by its id.
+/// Starts a fake `PutRecords` service. `failing` maps an event ID to its error code, if any.
 async fn service(failing: impl Fn(&str) -> Option<&'static str> + Send + Sync + 'static) -> Receiver {
     Receiver::start(move |seen| put_records(seen, &failing)).await
 }
@@ -69,7 +69,7 @@ fn put_records(seen: &ReceivedRequest, failing: &impl Fn(&str) -> Option<&'stati
     response_with(200, json!({"FailedRecordCount": failed, "Records": results}).to_string())
 }
 
-/// Partition key and event of each record of a request.
+/// Returns the partition key and event of each record in a request.
 fn records(seen: &ReceivedRequest) -> Vec<(String, Value)> {
     let request: Value = serde_json::from_slice(&seen.body).unwrap();
     assert_eq!(request["StreamARN"], ARN);
@@ -84,7 +84,7 @@ fn records(seen: &ReceivedRequest) -> Vec<(String, Value)> {
 }
 
 fn why(outcome: &Outcome) -> &Failure {
-    outcome.failure().expect("it failed")
+    outcome.failure().expect("the outcome is a failure")
 }
 
 fn class(outcome: &Outcome) -> (&'static str, &'static str) {

@@ -2,8 +2,7 @@
 
 const MASK: &str = "***";
 
-/// `url` with the mask in place of its password, or of its user if there is no password, and of the value of each
-/// query parameter. The same for the same URL.
+/// Masks the password in `url`, or its username if there is no password, and the value of each query parameter.
 pub(super) fn masked(url: &str) -> String {
     let (rest, fragment) = split(url, '#');
     let (rest, query) = split(rest, '?');
@@ -19,7 +18,7 @@ pub(super) fn masked(url: &str) -> String {
     shown
 }
 
-/// True if `url` holds the mask where a credential would stand.
+/// Returns true if `url` contains the mask and has no unmasked credentials.
 pub(super) fn is_masked(url: &str) -> bool {
     url.contains(MASK) && masked(url) == url
 }
@@ -31,10 +30,10 @@ fn split(text: &str, separator: char) -> (&str, Option<&str>) {
     }
 }
 
-/// `url` ends before its query.
+/// Masks the user info in `url`, which must have no query or fragment.
 fn with_masked_user_info(url: &str) -> String {
     let after_scheme = url.find(':').map_or(0, |colon| colon + 1);
-    // As receivers of URLs do: any number of slashes of either kind.
+    // Like URL parsers, accept any number of slashes or backslashes after the scheme.
     let is_slash = |character| matches!(character, '/' | '\\');
     let host = url.len() - url[after_scheme..].trim_start_matches(is_slash).len();
     let authority = &url[host..];

@@ -33,7 +33,7 @@ fn events(seen: &ReceivedRequest) -> Vec<Value> {
 #[tokio::test]
 async fn events_that_exceed_the_body_limit_are_withheld() {
     let receiver = Receiver::with_status(200).await;
-    // Each quote takes two bytes as JSON.
+    // Each quote is escaped to two bytes in JSON.
     let event = EventBuilder::new("1", "/shop", "paid").text("note", &"\"".repeat(15_000)).delivery();
     let outcomes =
         open(&format!("http://{}", receiver.address()), 30_000).attempt(vec![event; 20], &always).await;

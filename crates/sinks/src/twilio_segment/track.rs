@@ -1,4 +1,5 @@
-//! One event as a Track call (<https://segment.com/docs/connections/spec/track/>). The data is copied byte for byte.
+//! Encodes an event as a Track call (<https://segment.com/docs/connections/spec/track/>). The data is copied byte for
+//! byte.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use serde_json::{Value, value::RawValue};
 
 use crate::{Delivery, Failure, cloudevent::write_json, webhook::message_id};
 
-/// Segment's 32 KB.
+/// Segment's limit of 32 KB per call.
 pub(super) const CALL_BYTES_MAX: usize = 32_000;
 
 type JsonMembers<'a> = BTreeMap<&'a str, &'a RawValue>;

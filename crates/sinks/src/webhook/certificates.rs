@@ -106,7 +106,7 @@ fn certificates(field: &'static str, pem: &str) -> Result<Vec<CertificateDer<'st
 
 /// Returns a certificate's `notAfter` time (RFC 5280, 4.1), which rustls does not expose.
 fn not_after(certificate: &[u8]) -> Option<Timestamp> {
-    /// `[0]`, which holds the version.
+    /// The tag of the optional version field, `[0]`.
     const VERSION: u8 = 0xa0;
     const UTC_TIME: u8 = 0x17;
     let mut fields = element(element(certificate)?.content)?.content;
@@ -118,7 +118,7 @@ fn not_after(certificate: &[u8]) -> Option<Timestamp> {
     }
     let end = element(element(element(fields)?.content)?.rest)?;
     let digits = str::from_utf8(end.content).ok()?;
-    // Two digits of the year stand for 1950 to 2049.
+    // A two-digit year is in the range 1950 to 2049.
     let century = match end.tag {
         UTC_TIME if digits < "5" => "20",
         UTC_TIME => "19",
@@ -129,7 +129,7 @@ fn not_after(certificate: &[u8]) -> Option<Timestamp> {
     Some(Timestamp(u64::try_from(end).unwrap_or(0)))
 }
 
-/// One element of DER, and what follows it.
+/// A DER element and the bytes that follow it.
 struct Element<'a> {
     tag: u8,
     content: &'a [u8],

@@ -26,8 +26,8 @@ const RESERVED: [&str; 12] = [
     "x-twilio",
 ];
 
-/// Converts names to lower case and sorts by them. A header without a value keeps its stored value, because clients cannot
-/// read values back.
+/// Converts names to lower case and sorts by them. A header without a value keeps its stored value, because clients
+/// cannot read values back.
 pub(super) fn complete(headers: &mut [WebhookHeader], stored: &[WebhookHeader]) -> Result<(), ConfigError> {
     for header in &mut *headers {
         header.name.make_ascii_lowercase();

@@ -13,7 +13,7 @@ const SECRET_PREFIX: &str = "whsec_";
 const SECRET_BYTES_MIN: usize = 24;
 const SECRET_BYTES_MAX: usize = 64;
 
-/// Signs as Standard Webhooks `v1`: HMAC-SHA256 of `id.timestamp.body`.
+/// A signer for Standard Webhooks `v1`: an HMAC-SHA256 of `id.timestamp.body`.
 #[derive(Clone)]
 pub(super) struct Signer(Hmac<Sha256>);
 
@@ -41,14 +41,14 @@ impl Signer {
     }
 }
 
-/// A fresh secret for [`Signer::new`].
+/// Generates a secret that [`Signer::new`] accepts.
 pub(super) fn random_secret(random: &dyn Random) -> String {
     let mut key = [0; SECRET_BYTES_MIN];
     random.fill(&mut key);
     format!("{SECRET_PREFIX}{}", STANDARD.encode(key))
 }
 
-/// Signs as Twilio does: HMAC-SHA1 of the URL, which carries the body's SHA-256.
+/// A signer for Twilio's scheme: an HMAC-SHA1 of the URL, which includes the SHA-256 of the body, if any.
 #[derive(Clone)]
 pub(super) struct TwilioSigner(Hmac<Sha1>);
 
@@ -57,14 +57,14 @@ impl TwilioSigner {
         Hmac::new_from_slice(auth_token.as_bytes()).ok().map(Self)
     }
 
-    /// The value of `X-Twilio-Signature` for a request of `url`.
+    /// Returns the `X-Twilio-Signature` value for a request to `url`.
     pub(super) fn sign(&self, url: &str) -> String {
         let mut mac = self.0.clone();
         mac.update(url.as_bytes());
         STANDARD.encode(mac.finalize().into_bytes())
     }
 
-    /// `url` with the hash of `body` appended to its query.
+    /// Returns `url` with the hash of `body` appended to its query.
     pub(super) fn url_with_body_hash(url: &str, body: &[u8]) -> String {
         let separator = if url.contains('?') { '&' } else { '?' };
         format!("{url}{separator}bodySHA256={}", hex::encode(Sha256::digest(body)))
@@ -86,7 +86,7 @@ pub(super) fn identity<'a>(event: &Event<'a>) -> impl Iterator<Item = (&'a str, 
     [(event.source, event.id)].into_iter().chain(account)
 }
 
-/// The `webhook-id` of a batch: the same for the same events in the same order.
+/// Returns a batch's `webhook-id`, which is the same for the same events in the same order.
 pub(super) fn batch_id(identities: &[(&str, &str)]) -> String {
     fingerprint("batch_", identities)
 }

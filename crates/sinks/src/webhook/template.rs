@@ -26,7 +26,7 @@ pub(super) struct RequestTemplate {
     origin: Uri,
     /// The requested URL without user info.
     url: String,
-    /// Index of the path within `url`.
+    /// The index in `url` at which the path starts.
     path_start: usize,
     target: Uri,
     headers: HeaderMap,
@@ -89,7 +89,7 @@ impl RequestTemplate {
         })
     }
 
-    /// Scheme, host and port to connect to.
+    /// Returns the scheme, host and port to connect to.
     pub(super) fn origin(&self) -> &Uri {
         &self.origin
     }
@@ -125,7 +125,7 @@ impl RequestTemplate {
         }
         let target = match url {
             Some(url) => {
-                url[self.path_start..].parse().expect("a target with URL-encoded parameters is a target")
+                url[self.path_start..].parse().expect("URL-encoded parameters keep the target valid")
             }
             None => self.target.clone(),
         };
@@ -189,7 +189,7 @@ fn twilio_signer(auth_token: &str) -> Result<TwilioSigner, ConfigError> {
 
 /// Returns the headers that all requests share, or `None` if part of the URL is not a valid header value.
 ///
-/// Receivers written for Twilio parse only `application/json`; all others get the media type of CloudEvents.
+/// Receivers written for Twilio parse only `application/json`. All others get a CloudEvents media type.
 fn headers(config: &WebhookSink, url: &Url) -> Option<HeaderMap> {
     let is_for_twilio = config.twilio_auth_token.is_some() || config.sign_as_account;
     let content_type = match (is_for_twilio, config.batch_events) {

@@ -133,7 +133,7 @@ async fn attempt_one(sink: &Webhook) -> Outcome {
 
 fn why(outcome: &Outcome) -> &Failure {
     match outcome {
-        Outcome::Delivered { .. } | Outcome::Withheld => panic!("nothing failed"),
+        Outcome::Delivered { .. } | Outcome::Withheld => panic!("the outcome is not a failure"),
         Outcome::Retry { why, .. }
         | Outcome::Throttled { why, .. }
         | Outcome::Rejected { why }
@@ -166,7 +166,7 @@ async fn may_send_is_checked_after_connecting() {
     let sink = sink(&config(&receiver.url()));
     assert_eq!(sink.attempt(vec![fixture::delivery(1)], &|| false).await, [Outcome::Withheld]);
     assert_eq!(attempt_one(&sink).await, Outcome::OK);
-    // The connection that was kept.
+    // The check also applies to a reused connection.
     assert_eq!(sink.attempt(vec![fixture::delivery(1)], &|| false).await, [Outcome::Withheld]);
     assert_eq!(receiver.requests().len(), 1);
 }
@@ -269,7 +269,7 @@ async fn sink_with_a_twilio_token_sends_requests_like_twilio() {
     let signature = signature::TwilioSigner::new(token).unwrap().sign(&requested);
     assert_eq!(seen.headers["x-twilio-signature"], signature);
     let of_body = signature::TwilioSigner::url_with_body_hash("x", &seen.body);
-    assert!(of_body.ends_with(hash), "the hash is that of the body");
+    assert!(of_body.ends_with(hash), "the hash matches the body");
 }
 
 #[tokio::test]
@@ -288,7 +288,7 @@ async fn next_auth_token_signs_once_it_takes_effect() {
         let signature = signature::TwilioSigner::new(signing).unwrap().sign(&requested);
         assert_eq!(seen.headers["x-twilio-signature"], signature, "{signing}");
     }
-    // An account without a signing key has the requests that Twilio's receivers read, and no signature.
+    // Without a signing key, requests still use Twilio's content type but have no Twilio signature.
     let config = WebhookSink { sign_as_account: true, ..config(&receiver.url()) };
     assert_eq!(attempt_one(&sink(&config)).await, Outcome::OK);
     let seen = receiver.last_request();
@@ -362,7 +362,7 @@ async fn connection_is_reused_only_after_a_complete_response() {
         assert_eq!(attempt_one(&sink).await, Outcome::OK);
     }
     let connections = receiver.connections();
-    assert!(connections <= 2, "{connections} connections for 20 requests one after another");
+    assert!(connections <= 2, "{connections} connections for 20 sequential requests");
 
     let frames = || Ok::<_, Infallible>(Frame::data(Bytes::from_static(&[b'x'; 4096])));
     let endless = Receiver::start(move |_| {
@@ -421,9 +421,9 @@ async fn request_returned_by_a_closed_connection_goes_out_on_another() {
     assert_eq!(receiver.requests().len(), 5);
 }
 
-/// A server that speaks bytes, not HTTP.
+/// A TCP server that responds with fixed bytes, which need not be valid HTTP.
 struct RawServer {
-    /// Connections that the client ended.
+    /// The number of connections that the client has closed.
     ended: watch::Receiver<usize>,
     _serving: AbortOnDropHandle<()>,
 }
@@ -432,11 +432,11 @@ struct RawServer {
 enum End {
     /// Close after the response.
     Close,
-    /// Leave that to the client.
+    /// Wait for the client to close the connection.
     Wait,
 }
 
-/// For each connection: reads some of the request, writes `response`, and ends as `end` specifies.
+/// Starts a server that reads part of each connection's request, writes `response`, and then follows `end`.
 async fn raw_server(response: &'static [u8], end: End) -> (SocketAddr, RawServer) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -448,7 +448,7 @@ async fn raw_server(response: &'static [u8], end: End) -> (SocketAddr, RawServer
             assert!(stream.read(&mut request).await.unwrap() > 0, "the client sent nothing");
             stream.write_all(response).await.unwrap();
             if end == End::Wait {
-                // An error is an end too: the client may drop what we still send.
+                // An error also counts as a close: the client may reset the connection without reading everything.
                 while stream.read(&mut request).await.is_ok_and(|read| read > 0) {}
                 ended.send_modify(|ended| *ended += 1);
             }
@@ -555,7 +555,7 @@ fn invalid_configuration_names_its_field() {
 
 proptest::proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig::with_cases(64))]
-    /// With any event, the bytes on the wire are one request with the template's headers.
+    /// Whatever the event contains, the request has exactly the expected headers.
     #[test]
     fn no_event_can_add_bytes_to_the_request_head(
         id in "[\\x00-\\x7f\u{80}-\u{2ff}]{1,40}", source in "[\\x00-\\x7f]{1,20}", subject in "(.|\r\n){0,40}",
@@ -570,7 +570,7 @@ proptest::proptest! {
     }
 }
 
-/// The head of the request for `delivery`, as the receiver's socket got it.
+/// Returns the raw request line and headers that the receiver gets for `delivery`.
 fn wire_head(delivery: Delivery) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {

@@ -22,7 +22,7 @@ use crate::{
 /// How long a power loss that targets a sync waits for one.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 const DAY_MS: u64 = 86_400_000;
-/// A leader does not follow a wall clock that is off by more than this.
+/// A leader has ignored a clock jump if its partition time differs from its wall clock by more than this.
 const CLOCK_OFF_MS: u64 = 500;
 
 /// Kills one or more nodes simultaneously.
@@ -95,9 +95,9 @@ pub(super) async fn rolling_restart(injector: &Injector<'_>) -> anyhow::Result<b
     Ok(has_moved)
 }
 
-/// Cuts a leader off from one follower, then kills and immediately restarts the other. The restarted follower has lost
-/// the lease that it granted when the first follower requests its vote. Writes are paused so that the candidate's log
-/// is up to date. Otherwise the vote would be denied for that reason alone.
+/// Cuts a leader off from one follower, then kills and immediately restarts the other. When the first follower requests
+/// its vote, the restarted one has no record of the lease that it granted. Writes are paused so that the candidate's
+/// log is up to date. Otherwise the vote would be denied for that reason alone.
 pub(super) async fn crash_between(injector: &Injector<'_>) -> anyhow::Result<bool> {
     let cluster = injector.cluster;
     let rng = &cluster.world.rng;

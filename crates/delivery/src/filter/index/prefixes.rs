@@ -12,7 +12,7 @@ pub(super) struct PrefixTrie {
 
 #[derive(Debug, Default)]
 struct Node {
-    /// By the next segment.
+    /// Keyed by the next segment.
     children: HashMap<Box<str>, Node>,
     matches: Vec<TypeMatch>,
 }

@@ -1,4 +1,4 @@
-//! The I/O behind a worker's actions: delivery attempts, log reads and dead letter writes.
+//! The I/O behind a worker's actions: log reads, and dead letter lookups and writes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -35,7 +35,7 @@ pub(super) enum Completion {
     Checked(Vec<CheckedEvent>),
 }
 
-/// How a read ended.
+/// Whether a read had enough memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum MemoryState {
     Sufficient,
@@ -43,7 +43,7 @@ pub(super) enum MemoryState {
     Short,
 }
 
-/// A read of the log, and what it needs.
+/// A log read, with the filters to apply and the memory it may use.
 pub(super) struct LogRead {
     pub(super) action: ReadAction,
     pub(super) filters: Arc<FilterHistory>,
@@ -90,7 +90,7 @@ pub(super) fn delivery(event: &BufferedEvent, partition: u16) -> Delivery {
     }
 }
 
-/// Reads for a subscription from the partition's log.
+/// Performs a log read for a subscription, and marks the events that already have a dead letter.
 pub(super) async fn read(
     context: Arc<LeaderContext>,
     subscription: Arc<Subscription>,
@@ -121,7 +121,7 @@ pub(super) async fn read(
     Completion::Read { read: action, result, memory }
 }
 
-/// Checks events in the window, and looks up dead letters that an earlier leader may have written.
+/// Checks the schemas of window events, and looks up dead letters that an earlier leader may have written.
 pub(super) async fn check_inherited(
     context: Arc<LeaderContext>,
     subscription: Arc<Subscription>,

@@ -20,7 +20,7 @@ pub(super) struct KeyIndex {
 pub(super) struct Totals {
     pub(super) scanning: usize,
     pub(super) queued: usize,
-    /// The number of events in flight. The other totals count keys.
+    /// The number of events in flight. In contrast, `scanning` and `queued` count keys.
     pub(super) busy: usize,
     /// The number of waiting keys whose first event is to be dead-lettered.
     pub(super) to_dead_letter: usize,

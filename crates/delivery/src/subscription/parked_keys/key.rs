@@ -31,7 +31,7 @@ pub(in crate::subscription) struct ParkedKeyState {
     pub(super) is_proposed: bool,
 }
 
-/// History of the event at `from`.
+/// The failure history of a parked key's first event.
 #[derive(Debug, Default)]
 pub(in crate::subscription) struct KeyFailures {
     /// Failed attempts.
@@ -104,7 +104,7 @@ impl ParkedKeyState {
         (self.phase, self.retry_at_ms, self.read_retry_at_ms) = (Phase::Waiting, retry_at_ms, retry_at_ms);
     }
 
-    /// Drops the buffered events after the first one fails.
+    /// Drops all buffered events. They are read again when the key is due.
     pub(in crate::subscription) fn drop_buffer(&mut self) {
         self.buffer = VecDeque::new();
         self.scanned_to = self.from;

@@ -102,7 +102,7 @@ impl v1::sink_service_server::SinkService for ControlServices {
     }
 }
 
-/// A zero count or an empty string is an absent setting. A zero duration is not.
+/// Converts a sink message to settings. A zero count or an empty name means unset, but a zero duration does not.
 fn settings(sink: v1::Sink) -> Result<SinkSettings, Problem> {
     let delivery = sink.delivery.unwrap_or_default();
     let count = |given: u32| Some(given).filter(|given| *given > 0);

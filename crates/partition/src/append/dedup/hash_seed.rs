@@ -3,7 +3,7 @@
 use fanfare_environment::Random;
 use fanfare_model::AccountId;
 
-/// A per-process secret that prevents hash flooding. Producers choose event ids and can compute their stored hashes, so
+/// A random secret that prevents hash flooding. Producers choose event ids and can compute their stored hashes, so
 /// without a seed they could force collisions. No stored or replicated data depends on the seed.
 #[derive(Clone, Copy)]
 pub(crate) struct HashSeed(pub(super) [u64; 2]);
@@ -26,7 +26,7 @@ impl HashSeed {
 pub(super) struct IdentityHash(pub(super) u64);
 
 impl IdentityHash {
-    /// Never zero.
+    /// Returns the low 32 bits, replacing zero with 1 because zero marks an empty slot.
     #[expect(clippy::cast_possible_truncation, reason = "the low half")]
     pub(super) fn tag(self) -> u32 {
         (self.0 as u32).max(1)

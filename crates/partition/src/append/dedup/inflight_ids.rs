@@ -17,7 +17,7 @@ pub(crate) struct InflightIds {
 struct InflightId {
     account: AccountId,
     id: [u64; 2],
-    /// The offset is a prediction.
+    /// The event's checksum and predicted offset.
     event: CommittedEvent,
 }
 

@@ -74,7 +74,7 @@ impl Reader {
     }
 }
 
-/// A scan of the index of accounts for the entries with one key.
+/// A scan of the index for one account's entries.
 struct AccountScan {
     log: Log,
     key: IndexKey,

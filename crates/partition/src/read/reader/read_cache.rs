@@ -16,7 +16,7 @@ const RANGES_MAX: usize = 16;
 /// The cache is cleared after being idle for this long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
-/// Consecutive frames, shared.
+/// A reference-counted sequence of frames.
 #[derive(Clone)]
 pub(super) struct FrameRange {
     frames: Arc<[Frame]>,
@@ -34,7 +34,7 @@ pub(crate) struct ReadCache {
 struct CacheState {
     /// Least recently used first.
     ranges: VecDeque<FrameRange>,
-    /// Sum of the ranges' payloads.
+    /// Total payload bytes in `ranges`.
     bytes: u64,
     used_at: Option<Instant>,
     #[cfg(test)]
@@ -121,7 +121,7 @@ impl ReadCache {
         self.state.lock().inserts
     }
 
-    /// Empties the cache if it was not used for a while.
+    /// Clears the cache if it has been idle for longer than [`IDLE_MAX`].
     pub(super) fn evict_idle(&self) {
         let mut state = self.state.lock();
         if state.used_at.is_some_and(|used_at| used_at.elapsed() > IDLE_MAX) {

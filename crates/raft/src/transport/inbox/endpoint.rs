@@ -33,9 +33,10 @@ use crate::{
 
 /// Maximum number of concurrent control requests. Each peer normally has one or two in flight.
 const CONTROL_REQUESTS_MAX: usize = 32;
-/// Maximum number of concurrent senders. This is enough for all members and some former ones.
+/// Maximum number of receiver tasks, one per sender and traffic class. This is enough for all members and some former
+/// ones.
 const SENDERS_MAX: usize = 16;
-/// A stream and its successor may overlap.
+/// Holds two windows of appends, because a stream and its successor may overlap.
 const APPEND_QUEUE_MAX: usize = 2 * WINDOW_APPENDS_MAX;
 /// Each chunk is acknowledged before the next is sent, so any others in the queue are duplicates.
 const CHUNK_QUEUE_MAX: usize = 4;
@@ -61,7 +62,7 @@ pub(crate) struct EndpointParts {
     /// No votes are granted before this time, because a leader may be relying on a lease that this replica granted
     /// before it restarted.
     pub(crate) no_votes_until: Option<Instant>,
-    /// Arrival of the last heartbeat that this replica accepted.
+    /// Arrival time of the last heartbeat that this replica accepted.
     pub(crate) last_heartbeat: watch::Sender<Option<Instant>>,
     pub(crate) leadership: Leadership,
     pub(crate) forwarded: ForwardedQueue,

@@ -11,7 +11,7 @@ pub struct ForwardedRequest {
 }
 
 impl ForwardedRequest {
-    /// The replica that sent it.
+    /// Returns the replica that sent the request.
     #[must_use]
     pub fn from(&self) -> ReplicaId {
         self.request.message.from

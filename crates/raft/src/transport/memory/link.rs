@@ -61,7 +61,7 @@ pub(super) struct LinkState {
 struct LinkCounts {
     cut: bool,
     faults: LinkFaults,
-    /// By class: messages until the connection breaks.
+    /// Number of messages of each class that remain before the connection breaks.
     break_before: BTreeMap<TrafficClass, u64>,
     /// Correlation ids of append requests that are awaiting a response.
     in_flight_appends: BTreeSet<u64>,
@@ -122,7 +122,7 @@ impl LinkState {
         false
     }
 
-    /// Counts an arrival. `reverse_link` is the reverse link, which carried the request if this is a response.
+    /// Counts an arrival. If the message is a response, `reverse_link` carried its request.
     pub(super) fn arrives(&self, class: TrafficClass, message: &Message, reverse_link: &Self) {
         {
             let mut counts = self.inner.lock();

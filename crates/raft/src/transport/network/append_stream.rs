@@ -54,7 +54,7 @@ pub(super) struct AppendStream<S> {
     append_throttle: AppendThrottle,
     id: SequenceId,
     next_number: u64,
-    /// None when it is exhausted, or when the stream has failed.
+    /// `None` once the input is exhausted or the stream has failed.
     input: Option<S>,
     /// An empty append that only updates the commit index, and the time at which to send it.
     delayed: Option<(AppendEntriesRequest<Types>, Instant)>,

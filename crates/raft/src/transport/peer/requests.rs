@@ -114,7 +114,7 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// The budget that the appends of all groups to one peer share.
+    /// Creates the byte budget for appends to one peer, which all groups share.
     pub(crate) fn append_budget() -> Arc<Semaphore> {
         Arc::new(Semaphore::new(PEER_APPEND_BYTES_MAX as usize))
     }

@@ -1,4 +1,4 @@
-//! Connections of an account are bounded; a request over the bound waits, and no event is at fault.
+//! Per-account connection limits. A request over the limit waits, and a timeout does not count against its events.
 
 use fanfare_model::AccountId;
 
@@ -18,7 +18,8 @@ fn sink_of(account: AccountId, budget: &EgressBudget, url: &str) -> Arc<Webhook>
     Arc::new(webhook(&config(url), &policy, connector))
 }
 
-/// A server that accepts one connection and never responds.
+/// Starts an attempt that holds a connection to a server that never responds. Returns the server's end of the
+/// connection and the attempt.
 async fn hanging(budget: &EgressBudget) -> (tokio::net::TcpStream, AbortOnDropHandle<Outcome>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let sink = sink_of(fixture::ACCOUNT, budget, &format!("http://{}/", listener.local_addr().unwrap()));
@@ -67,7 +68,7 @@ async fn idle_connection_is_evicted_for_another_account() {
     assert_eq!(attempt_one(&sink_of(NEIGHBOUR, &budget, &receiver.url())).await, Outcome::OK);
 }
 
-/// A budget of 64 connections, and the permits of so many other accounts.
+/// Returns a budget of 64 connections in which `others` other accounts each hold one permit.
 async fn budget_beside(others: u8) -> (EgressBudget, Vec<ConnectionPermit>) {
     let limits = ConnectionLimits { connections_max: 64, account_connections_max: 8 };
     let (budget, mut permits) = (EgressBudget::new(limits, Environment::system()), Vec::new());

@@ -1,4 +1,4 @@
-//! TLS: whom a sink trusts, and what it shows of itself.
+//! TLS server verification and client certificates.
 
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustls::{
@@ -40,7 +40,7 @@ impl CertificateAuthority {
         Issued { certificate: parameters.signed_by(&key, &self.issuer).unwrap(), key }
     }
 
-    /// Requires a client certificate signed by this CA.
+    /// Returns a verifier that requires a client certificate signed by this CA.
     fn verifier(&self) -> Arc<dyn ClientCertVerifier> {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.der().clone()).unwrap();
@@ -49,7 +49,7 @@ impl CertificateAuthority {
     }
 }
 
-/// A receiver at `localhost` that responds to every request with 200.
+/// Starts a TLS receiver on `localhost` that responds to every request with 200.
 async fn receiver(
     certificate: &Issued,
     version: &'static SupportedProtocolVersion,
@@ -71,7 +71,7 @@ fn trusting(ca: &CertificateAuthority, receiver: &Receiver) -> WebhookSink {
     WebhookSink { ca_certificates: ca.certificate.pem(), ..config(&destination) }
 }
 
-/// One attempt of a sink as the node builds it.
+/// Makes one attempt with a sink that the factory builds, as in production.
 async fn attempt(config: WebhookSink) -> Outcome {
     let factory = Factory::new(EgressPolicy { allow_http: false, ..dev() }, Environment::system());
     let sink =

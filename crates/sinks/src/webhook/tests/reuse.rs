@@ -1,9 +1,9 @@
-//! A request that is lost on a connection kept alive.
+//! Requests that are lost on a keep-alive connection.
 
 use super::*;
 
-/// Responds to the first `responses` requests of each connection with 200, reads one more, and closes. Returns the address and
-/// the count of requests that were read.
+/// Starts a server that responds with 200 to the first `responses[n]` requests on connection `n`, then reads one more
+/// and closes the connection. Returns its address and the number of requests that it has read.
 async fn closing_after(
     responses: &'static [usize],
 ) -> (SocketAddr, watch::Receiver<usize>, AbortOnDropHandle<()>) {
@@ -39,8 +39,8 @@ async fn request_lost_on_a_reused_connection_is_repeated_once_on_a_new_one() {
     assert_eq!(attempt_one(&sink).await, Outcome::OK, "the request is resent on a new connection");
     assert_eq!(*requests.borrow(), 3);
     assert_eq!(attempt_one(&sink).await, Outcome::OK);
-    // Lost twice: on the reused connection, and on the new one.
+    // This request is lost twice: first on the reused connection, then on the new one.
     let outcome = attempt_one(&sink).await;
     assert_eq!(why(&outcome).class, Failure::CONNECTION_LOST);
-    assert_eq!(*requests.borrow(), 6, "one repeat");
+    assert_eq!(*requests.borrow(), 6, "the request is repeated only once");
 }
