@@ -139,7 +139,7 @@ impl Ledger {
             let Receipt { event, at, incarnation, outcome } = *receipt;
             match confirmed.remove(&event) {
                 Some(earlier) if earlier.incarnation != incarnation => {
-                    drop(repeats.entry(incarnation).or_default().insert(event))
+                    repeats.entry(incarnation).or_default().insert(event);
                 }
                 Some(earlier) => ensure!(
                     earlier.outcome == Outcome::AcceptedLate,

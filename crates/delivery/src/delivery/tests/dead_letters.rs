@@ -43,7 +43,7 @@ async fn failing_key_is_parked_alone_and_becomes_dead_letters_after_its_last_att
         published,
         "each event is delivered or a dead letter, never both"
     );
-    let expected = (0..dead_letters.len()).map(|index| POISON + 5 * index).collect::<Vec<_>>();
+    let expected = (0..entries.len()).map(|index| POISON + 5 * index).collect::<Vec<_>>();
     let stored = entries
         .iter()
         .map(|dead_letter| Event::parse(&dead_letter.event).unwrap().id.parse::<usize>().unwrap());

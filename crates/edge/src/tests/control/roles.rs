@@ -212,12 +212,10 @@ impl Objects {
                 let subscription = Some(Subscription { id: String::new(), ..described });
                 CreateSubscriptionRequest { subscription, ..Default::default() }.encode_to_vec()
             }
-            "UpdateSubscription" => UpdateSubscriptionRequest {
-                id: described.id.clone(),
-                subscription: Some(described),
-                ..Default::default()
+            "UpdateSubscription" => {
+                UpdateSubscriptionRequest { id, subscription: Some(described), update_mask: None }
+                    .encode_to_vec()
             }
-            .encode_to_vec(),
             "PauseSubscription" => PauseSubscriptionRequest { id, ..Default::default() }.encode_to_vec(),
             "ResumeSubscription" => ResumeSubscriptionRequest { id, ..Default::default() }.encode_to_vec(),
             "SeekSubscription" => {
@@ -230,9 +228,8 @@ impl Objects {
                 CreateSinkRequest { sink, ..Default::default() }.encode_to_vec()
             }
             "UpdateSink" => {
-                let sink = Sink { id: sink_id, description: "x".to_owned(), ..Sink::default() };
-                UpdateSinkRequest { id: sink.id.clone(), sink: Some(sink), ..Default::default() }
-                    .encode_to_vec()
+                let sink = Sink { description: "x".to_owned(), ..Sink::default() };
+                UpdateSinkRequest { id: sink_id, sink: Some(sink), update_mask: None }.encode_to_vec()
             }
             "RotateSinkSecret" => {
                 RotateSinkSecretRequest { id: sink_id, ..Default::default() }.encode_to_vec()
