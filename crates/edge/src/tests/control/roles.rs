@@ -213,7 +213,7 @@ impl Objects {
                 CreateSubscriptionRequest { subscription, ..Default::default() }.encode_to_vec()
             }
             "UpdateSubscription" => {
-                UpdateSubscriptionRequest { id, subscription: Some(described), update_mask: None }
+                UpdateSubscriptionRequest { id, subscription: Some(described), ..Default::default() }
                     .encode_to_vec()
             }
             "PauseSubscription" => PauseSubscriptionRequest { id, ..Default::default() }.encode_to_vec(),
