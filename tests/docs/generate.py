@@ -247,7 +247,7 @@ def errors():
     for comment, variant in re.findall(r"^((?:    ///.*\n)*)    ([A-Z]\w*)", variants, re.M):
         assert comment, f"Condition::{variant} needs a doc comment."
         row = re.search(
-            rf'Self::{variant}\b[^=]*=>[\s{{]*(fixed|of_kind)\((?:kind, )?"(\w+)", (?:Code::)?(\w+), (\d+)(?:, (\w+))?',
+            rf'Self::{variant}\b[^=]*=>[\s{{]*(fixed|for_kind)\((?:kind, )?"(\w+)", (?:Code::)?(\w+), (\d+)(?:, (\w+))?',
             source,
         )
         assert row, f"Cannot parse the row of Condition::{variant}."

@@ -194,7 +194,7 @@ fn unknown_field(descriptor: &MessageDescriptor, name: &str, path: &str) -> Fiel
         None if names.is_empty() => "send an empty object".to_owned(),
         None => format!("use {}", names.join(", ")),
     };
-    FieldError::new(path, format!("is not a known field: {hint}"))
+    FieldError::new(path, format!("unknown field; {hint}"))
 }
 
 /// Returns the members of an object in document order, including duplicates.

@@ -186,8 +186,8 @@ impl From<ChangeError> for Problem {
                 Problem::request(Condition::RequestIdReused, "request_id", message)
             }
             ChangeError::InUse { kind, name, by } => {
-                let description = format!("it is used by {by}: change or delete that first");
-                Problem::new(Condition::InUse { kind: kind.name() }, format!("{kind} {name}: {description}"))
+                let description = format!("is used by {by}, which you must change or delete first");
+                Problem::new(Condition::InUse { kind: kind.name() }, format!("{kind} {name} {description}"))
                     .with_detail(Detail::Precondition { subject: name, description })
             }
             ChangeError::LastOperatorKey { id } => Problem::new(Condition::LastOperatorKey, message.clone())

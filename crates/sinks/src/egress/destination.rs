@@ -20,7 +20,7 @@ pub(crate) enum UrlError {
     TooLong,
     #[error("has the scheme {0:?}; use https")]
     Scheme(String),
-    #[error("uses plain http, which this deployment does not allow; use https")]
+    #[error("must use https, unless the operator enables `delivery.allow_http`")]
     PlainHttp,
     #[error("has a fragment, which is never sent; remove the '#' and everything after it")]
     Fragment,
