@@ -4,6 +4,7 @@
 //! asserted.
 //!
 //! - `FANFARE_ATTACKS=all` runs every attack, and `FANFARE_ATTACKS=Streams` runs only the named one.
+//! - `FANFARE_ATTACKS_SUBACCOUNTS=14` runs each attack from 14 subaccounts as well as their parent.
 //! - `FANFARE_ATTACKS_CLUSTER=1` uses three nodes.
 //! - `FANFARE_ATTACKS_SECONDS` sets the duration of each run. The default is 3.
 
@@ -61,7 +62,7 @@ const FEW_FILES: [(&str, &str); 7] = [
 ];
 /// The most memory that the node may use while it is under attack.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
-/// The number of connections that the attacker uses.
+/// The number of connections that the attacker uses. If it has subaccounts, each gets a part and at least one.
 const CONNECTIONS: usize = 8;
 
 struct Outcome {
@@ -112,31 +113,36 @@ async fn run(attack: Attack, content: Content) -> anyhow::Result<Outcome> {
 }
 
 async fn run_on(node: &mut Node, attack: Attack, content: Content) -> anyhow::Result<Outcome> {
-    let attacking_key = match attack {
-        Attack::Unreadable => node.key()?,
-        _ => node.create_account("attacker")?,
+    let keys = match attack {
+        Attack::Unreadable => vec![node.key()?],
+        _ => create_family(node, number("FANFARE_ATTACKS_SUBACCOUNTS", 0)?)?,
     };
     let address = node.address().context("the node is not running")?.to_owned();
     if attack == Attack::OverRate {
         let limits =
             Some(AccountLimits { events_per_second_max: Some(EVENTS_PER_SECOND_MAX), ..Default::default() });
         let mut accounts = Client::connect(&address, &node.key()?).await?.library().accounts();
-        let settings = Some(LimitSettings { limits: None, own: limits });
+        let settings = Some(LimitSettings { own: limits, ..LimitSettings::default() });
         accounts.update_account_limits(UpdateAccountLimitsRequest { settings, ..Default::default() }).await?;
     }
     let receivers = Arc::new(
         Receivers::start(0, [Behaviour::AcceptsAll, Behaviour::AcceptsAll, Behaviour::Rejects]).await?,
     );
     let bystander = Bystander::prepare(&address, &node.key()?, receivers.clone()).await?;
-    let mut clients = Vec::new();
-    for _ in 0..CONNECTIONS {
-        clients.push(Client::connect(&address, &attacking_key).await?);
+    let mut attackers = Vec::new();
+    for key in &keys {
+        let mut clients = Vec::new();
+        for _ in 0..CONNECTIONS.div_ceil(keys.len()) {
+            clients.push(Client::connect(&address, key).await?);
+        }
+        attackers.push(Attacker::prepare(attack, content, clients, address.clone(), &receivers).await?);
     }
-    let attacker = Attacker::prepare(attack, content, clients, address, &receivers).await?;
 
     let sent = Arc::new(AtomicUsize::new(0));
     let mut attacking = JoinSet::new();
-    attacking.spawn(attacker.run(sent.clone()));
+    for attacker in attackers {
+        attacking.spawn(attacker.run(sent.clone()));
+    }
     let latencies = bystander.run(number("FANFARE_ATTACKS_SECONDS", 3)?).await?;
     let memory_bytes_max = node.memory_bytes_max()?;
     ensure!(memory_bytes_max <= MEMORY_BYTES_MAX, "peak memory is too high: {} MiB", memory_bytes_max >> 20);
@@ -144,6 +150,17 @@ async fn run_on(node: &mut Node, attack: Attack, content: Content) -> anyhow::Re
     ensure!(exit == Some(0), "the node exited with {exit:?}");
     attacking.shutdown().await;
     Ok(Outcome { latencies, requests: sent.load(Ordering::Relaxed), memory_bytes_max })
+}
+
+/// Creates the attacker's account and its subaccounts, and returns an admin key for each.
+fn create_family(node: &Node, subaccounts: u64) -> anyhow::Result<Vec<String>> {
+    let mut keys = vec![node.create_account("attacker")?];
+    for number in 0..subaccounts {
+        let id =
+            node.cli(&["account", "create", &format!("attacker-{number}"), "--parent", "attacker"], "/id")?;
+        keys.push(node.cli(&["key", "create", "--role", "admin", "--account", &id], "/secret")?);
+    }
+    Ok(keys)
 }
 
 fn compare(report: &mut String, attack: Attack, harmless: &Outcome, hostile: &Outcome) -> anyhow::Result<()> {

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use fanfare_fairness::FAMILY_RATE_FACTOR;
 use fanfare_model::{AccountId, Event, KeyHash, Offset, SinkId, Stream, SubscriptionId, Timestamp};
 use fanfare_sinks::{Delivery, Outcome};
 use serde::{Deserialize, Serialize};
@@ -103,6 +104,8 @@ pub(crate) struct AttemptBuffer {
     budget: AttemptBudget,
     /// The level of each account's leaky bucket, in bytes.
     ahead: HashMap<AccountId, u64>,
+    /// The level of each family's leaky bucket, in units of [`FAMILY_RATE_FACTOR`] bytes.
+    family_ahead: HashMap<AccountId, u64>,
     samples: HashMap<SubscriptionId, SampledSecond>,
     records: KeyedRecords,
     size_bytes: usize,
@@ -166,6 +169,7 @@ impl AttemptBuffer {
         Self {
             budget,
             ahead: HashMap::new(),
+            family_ahead: HashMap::new(),
             samples: HashMap::new(),
             records: BTreeMap::new(),
             size_bytes: 0,
@@ -175,6 +179,7 @@ impl AttemptBuffer {
     pub(crate) fn add(&mut self, request: &SinkRequest<'_>) {
         let burst = self.budget.bytes / BURST_DIVISOR;
         let ahead = self.ahead.entry(request.route.account).or_default();
+        let family_ahead = self.family_ahead.entry(request.route.account.family()).or_default();
         let sample = self.samples.entry(request.route.subscription).or_default();
         if sample.second < request.time.0 / 1000 {
             (sample.second, sample.deliveries) = (request.time.0 / 1000, 0);
@@ -182,6 +187,7 @@ impl AttemptBuffer {
         let is_large = request.events.len() > DELIVERIES_PER_SECOND as usize;
         let mut has_sample = false;
         for (delivery, outcome) in request.events.iter().zip(request.outcomes) {
+            let level = (*ahead).max(*family_ahead);
             let is_kept = match outcome {
                 Outcome::Withheld => continue,
                 Outcome::Delivered { .. } if is_large && has_sample => false,
@@ -190,10 +196,10 @@ impl AttemptBuffer {
                     has_sample = true;
                     sample.deliveries = sample.deliveries.saturating_add(1);
                     sample.deliveries <= DELIVERIES_PER_SECOND
-                        && *ahead < burst / 2
+                        && level < burst / 2
                         && self.size_bytes < BUFFER_BYTES_MAX / 2
                 }
-                _ => *ahead < burst && self.size_bytes < BUFFER_BYTES_MAX,
+                _ => level < burst && self.size_bytes < BUFFER_BYTES_MAX,
             };
             let record = is_kept.then(|| AttemptRecord::of(request, delivery, outcome, sample.omitted));
             let Some(record) = record.flatten() else {
@@ -203,6 +209,7 @@ impl AttemptBuffer {
             let bytes = record::encode(&record);
             sample.omitted = 0;
             *ahead += bytes.len() as u64;
+            *family_ahead += bytes.len() as u64 / u64::from(FAMILY_RATE_FACTOR);
             self.size_bytes += bytes.len();
             self.records
                 .entry(request.route.account)
@@ -215,10 +222,12 @@ impl AttemptBuffer {
     pub(crate) fn take(&mut self, now: Timestamp, passed: Duration) -> KeyedRecords {
         let earned = (u128::from(self.budget.bytes) * passed.as_millis())
             .div_ceil(self.budget.period_ms.max(1).into());
-        self.ahead.retain(|_, ahead| {
-            *ahead = ahead.saturating_sub(earned.try_into().unwrap_or(u64::MAX));
-            *ahead > 0
-        });
+        for levels in [&mut self.ahead, &mut self.family_ahead] {
+            levels.retain(|_, level| {
+                *level = level.saturating_sub(earned.try_into().unwrap_or(u64::MAX));
+                *level > 0
+            });
+        }
         self.samples.retain(|_, sample| {
             now.0 / 1000 <= sample.second + if sample.omitted > 0 { OMITTED_KEPT_SECONDS } else { 1 }
         });
@@ -300,5 +309,16 @@ pub(crate) mod tests {
         assert_eq!(kept(buffer, 2, 0, failed()).len(), 5);
         buffer.take(Timestamp(1000), Duration::from_secs(1));
         assert_eq!(kept(buffer, 1, 1000, failed())[0], 198);
+    }
+
+    #[test]
+    fn subaccounts_share_the_budget_of_their_family() {
+        let buffer =
+            &mut AttemptBuffer::new(AttemptBudget { bytes: 12_000 * BURST_DIVISOR, period_ms: 64_000 });
+        let mut count = |route| kept_of_requests(buffer, route, 0, &vec![failed(); 10]).len();
+        let of_subaccount =
+            |number| DeliveryRoute { account: route(1).account.in_family([number; 16]), ..route(number) };
+        let (family, other) = ((10..30).map(of_subaccount).map(&mut count).sum::<usize>(), count(route(2)));
+        assert!(family > other && family <= 2 * other, "{family} and {other}");
     }
 }

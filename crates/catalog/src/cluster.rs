@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{FORMAT_VERSION, Feature};
 
+/// By default, a family can store this multiple of its top-level account's limit on schema documents.
+const FAMILY_SCHEMA_FACTOR: u64 = 4;
+
 /// The nodes, replicas and settings at one revision.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -18,6 +21,9 @@ pub struct ClusterView {
     /// Per-account overrides. Accounts without overrides are omitted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub own_limits: BTreeMap<AccountId, OwnLimits>,
+    /// Limits on the totals of a family, by top-level account. Families without limits are omitted.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub family_limits: BTreeMap<AccountId, OwnLimits>,
     pub brokers: BTreeMap<BrokerId, Broker>,
     /// Drained nodes, which lead a partition only if no other node can.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -98,6 +104,31 @@ pub struct PlacedReplica {
 
 impl AccountLimits {
     pub const UNLIMITED: u64 = u64::MAX;
+    /// The lowest limit on retained bytes. A partition frees bytes in steps of 64 MiB, so an account could stay above a
+    /// limit of less than two steps permanently.
+    pub const RETAINED_BYTES_MIN: u64 = 128 << 20;
+
+    /// Returns the default limits on the totals of a family whose top-level account has these limits. Only schema
+    /// documents are limited, because every node holds all of them in memory.
+    pub(crate) fn for_family(self) -> Self {
+        Self {
+            sinks_max: Self::UNLIMITED,
+            subscriptions_max: Self::UNLIMITED,
+            event_types_max: Self::UNLIMITED,
+            schemas_max: Self::UNLIMITED,
+            schema_documents_bytes_max: self.schema_documents_bytes_max.saturating_mul(FAMILY_SCHEMA_FACTOR),
+            events_per_second_max: Self::UNLIMITED,
+            bytes_per_second_max: Self::UNLIMITED,
+            retained_bytes_max: Self::UNLIMITED,
+            subaccounts_max: self.subaccounts_max,
+        }
+    }
+
+    /// Returns whether the publish rate or the retained size is limited.
+    pub(crate) fn limits_publishing(self) -> bool {
+        [self.events_per_second_max, self.bytes_per_second_max, self.retained_bytes_max]
+            != [Self::UNLIMITED; 3]
+    }
 
     /// Returns these limits with the overrides in `own` applied.
     #[must_use]
@@ -115,6 +146,14 @@ impl AccountLimits {
             retained_bytes_max: own.retained_bytes_max.unwrap_or(self.retained_bytes_max),
             subaccounts_max: own.subaccounts_max.unwrap_or(self.subaccounts_max),
         }
+    }
+}
+
+impl OwnLimits {
+    /// Returns whether no limit is set.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
     }
 }
 
@@ -179,6 +218,7 @@ impl Default for ClusterView {
             format_version: Feature::Baseline.version(),
             limits: AccountLimits::default(),
             own_limits: BTreeMap::new(),
+            family_limits: BTreeMap::new(),
             brokers: BTreeMap::new(),
             drained: BTreeSet::new(),
             replaced: BTreeSet::new(),

@@ -8,6 +8,7 @@ use crate::{Broker, ChangeError, ClusterView, ObjectKind, OwnLimits};
 /// An idempotent change to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[expect(clippy::large_enum_variant, reason = "changes are rare, and boxing would lose `Copy`")]
 pub enum ClusterChange {
     /// Moves leadership away from the node whenever another node can lead. The node continues to replicate and vote.
     /// Rejected for the last undrained node.
@@ -16,8 +17,15 @@ pub enum ClusterChange {
     Undrain { broker: BrokerId },
     /// Makes the node the partition's preferred leader, overriding the default assignment.
     PreferLeader { partition: PartitionId, broker: BrokerId },
-    /// Replaces the account's limit overrides. Existing objects above the new limits are kept.
-    OwnLimits { account: AccountId, limits: OwnLimits },
+    /// Replaces the account's limit overrides and the limits of its family. Existing objects above the new limits are
+    /// kept.
+    OwnLimits {
+        account: AccountId,
+        limits: OwnLimits,
+        /// Empty unless the account is a top-level account.
+        #[serde(default, skip_serializing_if = "OwnLimits::is_empty")]
+        family: OwnLimits,
+    },
     /// Raises the cluster format version. Every member must support it. A lower version has no effect.
     Upgrade { format_version: u32 },
 }
@@ -48,10 +56,14 @@ impl ClusterChange {
                     placed.preferred = placed.broker == broker;
                 }
             }
-            Self::OwnLimits { account, limits } => {
-                changed.own_limits.remove(&account);
-                if limits != OwnLimits::default() {
-                    changed.own_limits.insert(account, limits);
+            Self::OwnLimits { account, limits, family } => {
+                for (stored, limits) in
+                    [(&mut changed.own_limits, limits), (&mut changed.family_limits, family)]
+                {
+                    stored.remove(&account);
+                    if !limits.is_empty() {
+                        stored.insert(account, limits);
+                    }
                 }
             }
         }

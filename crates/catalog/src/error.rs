@@ -37,6 +37,8 @@ pub enum ChangeError {
     LastUndrained { broker: BrokerId },
     #[error("the account has reached its limit of {limit} {}", .kind.plural())]
     Limit { kind: ObjectKind, limit: u64 },
+    #[error("the top-level account and its subaccounts have reached their shared limit of {limit} {}", .kind.plural())]
+    FamilyLimit { kind: ObjectKind, limit: u64 },
     /// The change was not applied, so it is safe to retry.
     #[error("the catalog has no leader that this node can reach")]
     Unavailable,

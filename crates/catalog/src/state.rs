@@ -20,8 +20,8 @@ use fanfare_model::{AccountId, Sink, Subscription, Timestamp};
 
 use self::brokers::ClusterDraft;
 use crate::{
-    Account, AccountView, ApiKey, Broker, ChangeError, ClusterChange, EventType, ObjectKind, Schema,
-    SchemaSettings, View,
+    Account, AccountLimits, AccountView, ApiKey, Broker, ChangeError, ClusterChange, EventType, ObjectKind,
+    Schema, SchemaSettings, View,
     command::{Change, Command, CommandError, Conditions},
 };
 
@@ -222,6 +222,26 @@ impl Draft<'_> {
 
     fn account(&self, id: AccountId) -> Result<&AccountView, ChangeError> {
         self.view.account(id).map(AsRef::as_ref).ok_or_else(|| no_account(id))
+    }
+
+    /// Checks that `added` more of a resource would exceed neither the account's limit nor its family's.
+    fn check_limits(
+        &self,
+        account: AccountId,
+        kind: ObjectKind,
+        added: usize,
+        usage: fn(&AccountView) -> usize,
+        limit_in: fn(AccountLimits) -> u64,
+    ) -> Result<(), ChangeError> {
+        let limit = limit_in(self.view.limits_of(account));
+        if (usage(self.account(account)?) + added) as u64 > limit {
+            return Err(ChangeError::Limit { kind, limit });
+        }
+        let limit = limit_in(self.view.family_limits_of(account));
+        if (self.view.family(account).map(usage).sum::<usize>() + added) as u64 > limit {
+            return Err(ChangeError::FamilyLimit { kind, limit });
+        }
+        Ok(())
     }
 
     /// Returns the account for modification. The change must not be rejected after this call.

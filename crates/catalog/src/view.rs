@@ -1,12 +1,16 @@
 //! The catalog's immutable views, one per revision.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use fanfare_model::{AccountId, KeyId, Sink, SinkId, Subscription, SubscriptionId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Account, AccountLimits, ApiKey, AuditRecord, ClusterView, EventType, OwnLimits, RequestRecord, Schema,
+    Account, AccountLimits, ApiKey, AuditRecord, ClusterView, EventType, OwnLimits, RequestRecord, Role,
+    Schema,
 };
 
 /// An immutable, shared snapshot of an account and its objects.
@@ -85,6 +89,12 @@ impl AccountView {
         schemas.get(event_type.schema.as_ref()?)
     }
 
+    /// Returns whether the account has an operator key that has not been revoked.
+    #[must_use]
+    pub fn has_operator(&self) -> bool {
+        self.keys.values().any(|key| key.role == Role::Operator && key.revoked.is_none())
+    }
+
     /// Returns whether the account and all of its objects have the account ID `id`.
     pub(crate) fn is_of(&self, id: AccountId) -> bool {
         let mut owners = (self.sinks.values().map(|sink| sink.account))
@@ -124,6 +134,41 @@ impl View {
             ..OwnLimits::default()
         };
         self.cluster.limits.with(inherited).with(own(id))
+    }
+
+    /// Returns the top-level account and the subaccounts of the family that `id` belongs to.
+    pub fn family(&self, id: AccountId) -> impl Iterator<Item = &AccountView> {
+        let accounts = self.accounts.range(id.family()..).map(|(_, view)| &**view);
+        accounts.take_while(move |view| view.account.id.family() == id.family())
+    }
+
+    /// Returns the effective limits on the totals of the family that `id` belongs to.
+    #[must_use]
+    pub fn family_limits_of(&self, id: AccountId) -> AccountLimits {
+        let top_level = self.account(id).and_then(|view| view.account.parent).unwrap_or(id);
+        let set = self.cluster.family_limits.get(&top_level).copied().unwrap_or_default();
+        self.limits_of(top_level).for_family().with(set)
+    }
+
+    /// Like [`Self::family_limits_of`], but divides the publishing limits equally among the family's partitions, because
+    /// each partition enforces them separately.
+    #[must_use]
+    pub fn family_limits_per_partition(&self, id: AccountId) -> AccountLimits {
+        let limits = self.family_limits_of(id);
+        if !limits.limits_publishing() {
+            return limits;
+        }
+        let partitions = BTreeSet::from_iter(self.family(id).flat_map(|view| &view.account.shard.partitions));
+        let part = |limit: u64, min: u64| match limit {
+            AccountLimits::UNLIMITED => limit,
+            _ => (limit / partitions.len().max(1) as u64).max(min),
+        };
+        AccountLimits {
+            events_per_second_max: part(limits.events_per_second_max, 1),
+            bytes_per_second_max: part(limits.bytes_per_second_max, 1),
+            retained_bytes_max: part(limits.retained_bytes_max, AccountLimits::RETAINED_BYTES_MIN),
+            ..limits
+        }
     }
 
     /// Returns a key from any account, even if it has expired or been revoked.

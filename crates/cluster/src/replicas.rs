@@ -167,18 +167,26 @@ impl ReplicasParts {
     }
 }
 
-/// Returns per-account append limits that track the catalog.
+/// Returns append limits that track the catalog.
 #[must_use]
 pub fn append_limits(views: watch::Receiver<Arc<View>>) -> AppendLimits {
+    let (family_views, operator_views) = (views.clone(), views.clone());
+    AppendLimits::new(move |account| append_limit(views.borrow().limits_of(account)))
+        .with_families(move |account| {
+            append_limit(family_views.borrow().family_limits_per_partition(account))
+        })
+        .with_operators(move |id| {
+            operator_views.borrow().account(id).is_some_and(|account| account.has_operator())
+        })
+}
+
+fn append_limit(limits: AccountLimits) -> AppendLimit {
     let limit = |max: u64| Some(max).filter(|max| *max != AccountLimits::UNLIMITED);
-    AppendLimits::new(move |account| {
-        let limits = views.borrow().limits_of(account);
-        AppendLimit {
-            events_max: limit(limits.events_per_second_max),
-            bytes_max: limit(limits.bytes_per_second_max),
-            retained_bytes_max: limit(limits.retained_bytes_max),
-        }
-    })
+    AppendLimit {
+        events_max: limit(limits.events_per_second_max),
+        bytes_max: limit(limits.bytes_per_second_max),
+        retained_bytes_max: limit(limits.retained_bytes_max),
+    }
 }
 
 /// Transfers leadership to another node. Uses a drained node only if no other node responds.

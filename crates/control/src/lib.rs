@@ -53,7 +53,7 @@ pub use self::{
     error::{ControlError, FieldViolation, Unreadable},
     etag::Resource,
     event_types::EventTypeSettings,
-    limits::LimitsView,
+    limits::{LimitSettings, LimitsView},
     list::{ListRequest, Listed},
     redrives::RedriveRequest,
     schemas::{NewSchema, VersionedSchema},

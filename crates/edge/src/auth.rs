@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use fanfare_control::{Authenticator, ChangeError, Tenant};
+use fanfare_control::{Authenticator, ChangeError, Role, Tenant};
 use fanfare_model::AccountId;
 use fanfare_proto::v1::Permission;
 use futures_util::future::{BoxFuture, FutureExt};
@@ -18,8 +18,15 @@ use crate::{
 /// How often the key of an open stream is rechecked.
 const KEY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Returns the account that owns the API key in a request's headers.
-pub(crate) type Identify = Arc<dyn Fn(&http::HeaderMap) -> Option<AccountId> + Send + Sync>;
+/// Returns the owner of the API key in a request's headers.
+pub(crate) type Identify = Arc<dyn Fn(&http::HeaderMap) -> Option<KeyOwner> + Send + Sync>;
+
+/// The properties of an API key that select its limits.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeyOwner {
+    pub(crate) account: AccountId,
+    pub(crate) is_operator: bool,
+}
 
 /// The caller of an authenticated request.
 #[derive(Clone)]
@@ -48,7 +55,12 @@ impl Gate {
 
     /// Returns a function that finds a request's account, so that the listener can apply per-account limits.
     pub(crate) fn identify(self) -> Identify {
-        Arc::new(move |headers| self.authenticate(headers).ok().map(|tenant| tenant.account()))
+        Arc::new(move |headers| {
+            self.authenticate(headers).ok().map(|tenant| KeyOwner {
+                account: tenant.account(),
+                is_operator: tenant.role() == Role::Operator,
+            })
+        })
     }
 
     /// Checks a request that has the effect of the gRPC method at `path`.
@@ -71,8 +83,7 @@ impl Gate {
         };
         let permission = permission.ok_or_else(|| Problem::route_unknown(path))?;
         check_role(tenant, permission, path)?;
-        let change =
-            permission::is_change(permission).then(|| self.changes.begin(tenant.account())).transpose()?;
+        let change = permission::is_change(permission).then(|| self.changes.begin(tenant)).transpose()?;
         Ok(Admission {
             principal: Principal { tenant, authenticator: self.authenticator.clone() },
             _change: change,

@@ -1,11 +1,12 @@
-//! Per-account rate limits for control changes.
+//! Rate limits for control changes.
 //!
 //! Changes from all accounts share one ordered log, and each is synced to disk and applied by all of its account's
-//! partitions. These limits keep one account from monopolizing that log.
+//! partitions. These limits keep one tenant from monopolizing that log.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use fanfare_fairness::TokenBucket;
+use fanfare_control::{Role, Tenant};
+use fanfare_fairness::{FAMILY_RATE_FACTOR, TokenBucket};
 use fanfare_model::AccountId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -14,10 +15,10 @@ use crate::problem::{Detail, Problem};
 
 /// The suggested retry delay when too many changes are in progress.
 const RUNNING_RETRY: Duration = Duration::from_millis(100);
-/// Once this many accounts are tracked, idle ones are evicted before another is added.
-const TRACKED_ACCOUNTS_MAX: usize = 1024;
+/// Once this many scopes are tracked, idle ones are evicted before another is added.
+const TRACKED_SCOPES_MAX: usize = 1024;
 
-/// The limits on one account's changes. Each value is at least 1.
+/// The limits on one account's changes. Each value is at least 1. A family gets [`FAMILY_RATE_FACTOR`] times as much.
 #[derive(Clone, Copy, Debug)]
 pub struct ChangeLimits {
     pub per_second: u32,
@@ -27,12 +28,21 @@ pub struct ChangeLimits {
     pub running_max: usize,
 }
 
-/// Counts the changes of each account. Clones share the counts.
+/// Counts recent changes. Clones share the counts.
 #[derive(Clone)]
 pub(crate) struct ChangeLimiter {
     limits: ChangeLimits,
     started: Instant,
-    accounts: Arc<Mutex<HashMap<AccountId, RecentChanges>>>,
+    scopes: Arc<Mutex<HashMap<Scope, RecentChanges>>>,
+}
+
+/// A group of callers whose changes are counted together.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Scope {
+    Account(AccountId),
+    Family(AccountId),
+    /// The operator keys of an account. They are counted separately, so that no other key can block them.
+    Operator(AccountId),
 }
 
 struct RecentChanges {
@@ -43,54 +53,79 @@ struct RecentChanges {
 /// A permit for a change in progress.
 pub(crate) struct RunningChange {
     limiter: ChangeLimiter,
-    account: AccountId,
+    scopes: Vec<Scope>,
+}
+
+impl Scope {
+    fn all_of(account: AccountId, role: Role) -> Vec<Self> {
+        match role {
+            Role::Operator => vec![Self::Operator(account)],
+            _ => vec![Self::Account(account), Self::Family(account.family())],
+        }
+    }
+
+    /// Returns the name of the scope in error messages, and its limits.
+    fn limits(self, limits: ChangeLimits) -> (&'static str, ChangeLimits) {
+        let Self::Family(_) = self else { return ("an account", limits) };
+        let limits = ChangeLimits {
+            per_second: limits.per_second.saturating_mul(FAMILY_RATE_FACTOR),
+            burst: limits.burst.saturating_mul(FAMILY_RATE_FACTOR),
+            running_max: limits.running_max.saturating_mul(FAMILY_RATE_FACTOR as usize),
+        };
+        ("an account and its subaccounts", limits)
+    }
 }
 
 impl ChangeLimiter {
     pub(crate) fn new(limits: ChangeLimits) -> Self {
-        Self { limits, started: Instant::now(), accounts: Arc::default() }
+        Self { limits, started: Instant::now(), scopes: Arc::default() }
     }
 
-    /// Counts a change that `account` starts now.
+    /// Counts a change that `tenant` starts now.
     ///
     /// # Errors
-    /// If the account exceeds a limit.
-    pub(crate) fn begin(&self, account: AccountId) -> Result<RunningChange, Problem> {
-        self.admit(account, self.started.elapsed())
+    /// If the account or its family exceeds a limit.
+    pub(crate) fn begin(&self, tenant: Tenant) -> Result<RunningChange, Problem> {
+        self.admit(Scope::all_of(tenant.account(), tenant.role()), self.started.elapsed())
     }
 
-    /// Admits a change unless the account exceeds a limit. `now` is the time since the limiter was created.
-    fn admit(&self, account: AccountId, now: Duration) -> Result<RunningChange, Problem> {
-        let ChangeLimits { per_second, burst, running_max } = self.limits;
-        let mut accounts = self.accounts.lock();
-        if accounts.len() >= TRACKED_ACCOUNTS_MAX && !accounts.contains_key(&account) {
-            accounts.retain(|_, recent| recent.running > 0 || !recent.bucket.is_full(now));
+    /// Admits a change unless one of its scopes exceeds a limit. `now` is the time since the limiter was created.
+    fn admit(&self, scopes: Vec<Scope>, now: Duration) -> Result<RunningChange, Problem> {
+        let mut tracked = self.scopes.lock();
+        if tracked.len() >= TRACKED_SCOPES_MAX && scopes.iter().any(|scope| !tracked.contains_key(scope)) {
+            tracked.retain(|_, recent| recent.running > 0 || !recent.bucket.is_full(now));
         }
-        let recent = accounts
-            .entry(account)
-            .or_insert_with(|| RecentChanges { bucket: TokenBucket::new(per_second, burst), running: 0 });
-        if recent.running >= running_max {
-            let limit = format!("an account can have at most {running_max} changes in progress");
-            return Err(rejected(limit, RUNNING_RETRY));
+        for scope in &scopes {
+            let (name, ChangeLimits { per_second, burst, running_max }) = scope.limits(self.limits);
+            let recent = tracked
+                .entry(*scope)
+                .or_insert_with(|| RecentChanges { bucket: TokenBucket::new(per_second, burst), running: 0 });
+            if recent.running >= running_max {
+                let limit = format!("{name} can have at most {running_max} changes in progress");
+                return Err(rejected(limit, RUNNING_RETRY));
+            }
+            let early = recent.bucket.next_at().saturating_sub(now);
+            if !early.is_zero() {
+                let limit =
+                    format!("{name} can make {per_second} changes per second, with bursts of up to {burst}");
+                return Err(rejected(limit, early));
+            }
         }
-        let early = recent.bucket.next_at().saturating_sub(now);
-        if !early.is_zero() {
-            let limit =
-                format!("an account can make {per_second} changes per second, with bursts of up to {burst}");
-            return Err(rejected(limit, early));
+        for scope in &scopes {
+            let recent = tracked.get_mut(scope).expect("the scope was just added");
+            recent.bucket.take(now);
+            recent.running += 1;
         }
-        recent.bucket.take(now);
-        recent.running += 1;
-        Ok(RunningChange { limiter: self.clone(), account })
+        Ok(RunningChange { limiter: self.clone(), scopes })
     }
 }
 
 impl Drop for RunningChange {
     fn drop(&mut self) {
-        let mut accounts = self.limiter.accounts.lock();
-        let recent =
-            accounts.get_mut(&self.account).expect("an account with a change in progress is never evicted");
-        recent.running -= 1;
+        let mut tracked = self.limiter.scopes.lock();
+        for scope in &self.scopes {
+            tracked.get_mut(scope).expect("a scope with a change in progress is never evicted").running -= 1;
+        }
     }
 }
 
@@ -105,8 +140,18 @@ mod tests {
 
     const LIMITS: ChangeLimits = ChangeLimits { per_second: 10, burst: 5, running_max: 3 };
 
-    fn account(number: u8) -> AccountId {
-        AccountId::from_bytes([number; 16])
+    fn account(number: u8) -> Vec<Scope> {
+        Scope::all_of(AccountId::from_bytes([number; 16]), Role::Admin)
+    }
+
+    #[test]
+    fn subaccounts_share_a_limit_that_does_not_apply_to_operators() {
+        let (limiter, parent) = (ChangeLimiter::new(LIMITS), AccountId::from_bytes([1; 16]));
+        let count = |account, role| {
+            (0..20).filter(|_| limiter.admit(Scope::all_of(account, role), Duration::ZERO).is_ok()).count()
+        };
+        assert_eq!([1, 2, 3].map(|number| count(parent.in_family([number; 16]), Role::Admin)), [5, 5, 0]);
+        assert_eq!(count(parent, Role::Operator), 5);
     }
 
     #[test]
@@ -138,10 +183,10 @@ mod tests {
         let of = |number: usize| {
             let mut id = [0; 16];
             id[..8].copy_from_slice(&number.to_le_bytes());
-            AccountId::from_bytes(id)
+            vec![Scope::Account(AccountId::from_bytes(id))]
         };
-        (0..TRACKED_ACCOUNTS_MAX).for_each(|number| drop(limiter.admit(of(number), now)));
-        assert!(limiter.admit(of(TRACKED_ACCOUNTS_MAX), now + Duration::from_secs(1)).is_ok());
-        assert_eq!(limiter.accounts.lock().len(), 1);
+        (0..TRACKED_SCOPES_MAX).for_each(|number| drop(limiter.admit(of(number), now)));
+        assert!(limiter.admit(of(TRACKED_SCOPES_MAX), now + Duration::from_secs(1)).is_ok());
+        assert_eq!(limiter.scopes.lock().len(), 1);
     }
 }

@@ -18,10 +18,12 @@ use fanfare_control::Control;
 use fanfare_ingest::{EventReader, Ingest, PublishOutcome};
 use http::header;
 use prost::Message;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use crate::{
     auth::Gate,
+    batch_limits::{EVENTS_MAX, ErrorBudget, too_many_events},
     body,
     problem::{Condition, Problem},
 };
@@ -53,6 +55,7 @@ async fn publish(State(gateway): State<Arc<EventGateway>>, request: Request) -> 
     let media_type = body::media_type(&parts.headers);
     let events = match media_type.as_str() {
         STRUCTURED => vec![cloud_event::parse(&body, "")?],
+        BATCHED if count_elements(&body) > EVENTS_MAX => return Err(too_many_events()),
         BATCHED => cloud_event::parse_batch(&body)?,
         other if other.starts_with("application/cloudevents") => {
             let problem =
@@ -61,7 +64,7 @@ async fn publish(State(gateway): State<Arc<EventGateway>>, request: Request) -> 
         }
         _ => vec![binary::event(&parts.headers, body)?],
     };
-    let encoded: Vec<_> = events.iter().map(Message::encode_to_vec).collect();
+    let encoded: Vec<_> = events.into_iter().map(|event| event.encode_to_vec()).collect();
     if encoded.iter().map(Vec::len).sum::<usize>() > limit {
         let message = format!("the request contains more than {limit} bytes of events: send smaller batches");
         return Err(Problem::new(Condition::RequestTooLarge, message));
@@ -70,12 +73,13 @@ async fn publish(State(gateway): State<Arc<EventGateway>>, request: Request) -> 
 
     // A batch fails with the status of its first rejected event. Deduplication makes it safe to resend all of it.
     let rejection = outcomes.iter().find_map(|outcome| outcome.as_ref().err()).map(Problem::from);
+    let mut errors = ErrorBudget::default();
     let document = if media_type == BATCHED {
         let mut document = rejection.as_ref().map_or_else(|| json!({}), Problem::to_json);
-        document["results"] = outcomes.iter().map(result).collect();
+        document["results"] = outcomes.iter().map(|outcome| result(outcome, &mut errors)).collect();
         document
     } else {
-        result(&outcomes[0])
+        result(&outcomes[0], &mut errors)
     };
     Ok(match rejection {
         Some(problem) => problem.respond_with(&document),
@@ -83,11 +87,16 @@ async fn publish(State(gateway): State<Arc<EventGateway>>, request: Request) -> 
     })
 }
 
-fn result(outcome: &PublishOutcome) -> Value {
+/// Counts the elements of a JSON array without allocating memory for them. Returns 0 if `json` is not an array.
+fn count_elements(json: &[u8]) -> usize {
+    serde_json::from_slice::<Vec<IgnoredAny>>(json).map_or(0, |elements| elements.len())
+}
+
+fn result(outcome: &PublishOutcome, errors: &mut ErrorBudget) -> Value {
     match outcome {
         Ok(stored) => {
             json!({ "partition": stored.partition, "offset": stored.offset.0, "duplicate": stored.duplicate })
         }
-        Err(rejection) => Problem::from(rejection).to_json(),
+        Err(rejection) => errors.problem(rejection).to_json(),
     }
 }

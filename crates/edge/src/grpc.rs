@@ -34,8 +34,6 @@ use tonic::{Status, service::Routes};
 use tonic_health::pb::health_server::HealthServer;
 
 pub use self::health::Readiness;
-#[cfg(test)]
-pub(crate) use self::wire::EVENTS_MAX;
 use self::{
     cluster::ClusterNodes,
     control::{ActivityLogs, ControlServices},

@@ -12,6 +12,7 @@ mod json_api;
 mod twilio;
 
 mod auth;
+mod batch_limits;
 mod body;
 mod change_limits;
 mod permission;

@@ -61,10 +61,10 @@ pub struct PublicPort {
 /// The limits of the public port.
 #[derive(Clone, Copy, Debug)]
 pub struct ListenerLimits {
-    /// The maximum number of connections. Accounts can use three quarters, and one account half of those.
+    /// The maximum number of connections. Accounts share three quarters of them fairly.
     /// Unauthenticated connections are evicted when the limit is reached.
     pub connections_max: usize,
-    /// The maximum number of concurrent requests, counting open streams. One account can use half.
+    /// The maximum number of concurrent requests, counting open streams. Accounts share them fairly.
     pub requests_max: usize,
     /// The limit on received but unread bytes. It must allow [`CONNECTION_BYTES_MIN`] for each connection.
     pub window_bytes_max: usize,
@@ -235,8 +235,8 @@ impl Connection {
         let mut protocols = auto::Builder::new(TokioExecutor::new());
         protocols
             .http1()
-            .timer(TokioTimer::new())
-            .header_read_timeout(FIRST_CALL_TIMEOUT.min(self.idle))
+            // This timeout would also run between requests. `wait_until_idle` covers slow headers instead.
+            .header_read_timeout(None)
             .max_buf_size(self.permit.frame_bytes_max());
         protocols
             .http2()

@@ -10,11 +10,17 @@ mod table;
 
 use std::{error::Error, time::Duration};
 
-use fanfare_api::FieldError;
+use fanfare_api::{FieldError, truncate};
 
 pub use self::table::{Condition, Retry, Row};
 
-/// An error response.
+/// Messages, names and values can quote client input, so they are truncated to this length.
+const TEXT_BYTES_MAX: usize = 2 << 10;
+/// The maximum total size of the invalid fields in one problem.
+const FIELDS_BYTES_MAX: usize = 16 << 10;
+const ABBREVIATED_BYTES_MAX: usize = 96;
+
+/// An error response. Its size is bounded, regardless of the request that caused it.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct Problem {
@@ -59,13 +65,17 @@ pub(crate) struct FieldProblem {
 
 impl FieldProblem {
     pub(crate) fn new(field: impl Into<String>, description: impl Into<String>) -> Self {
-        Self { field: field.into(), description: description.into() }
+        Self { field: bounded(field), description: bounded(description) }
+    }
+
+    fn text_bytes(&self) -> usize {
+        self.field.len() + self.description.len()
     }
 }
 
 impl Problem {
     pub(crate) fn new(condition: Condition, message: impl Into<String>) -> Self {
-        Self { condition, retry: None, message: message.into(), detail: Detail::None, metadata: Vec::new() }
+        Self { condition, retry: None, message: bounded(message), detail: Detail::None, metadata: Vec::new() }
     }
 
     pub(crate) fn key_missing() -> Self {
@@ -109,7 +119,13 @@ impl Problem {
         Self::new(Condition::Overloaded, message).retry_after(retry_after)
     }
 
-    pub(crate) fn with_fields(self, fields: Vec<FieldProblem>) -> Self {
+    /// Adds as many of the invalid fields as fit in [`FIELDS_BYTES_MAX`].
+    pub(crate) fn with_fields(self, mut fields: Vec<FieldProblem>) -> Self {
+        let mut bytes = 0;
+        fields.retain(|field| {
+            bytes += field.text_bytes();
+            bytes <= FIELDS_BYTES_MAX
+        });
         self.with_detail(Detail::Fields(fields))
     }
 
@@ -133,7 +149,7 @@ impl Problem {
     }
 
     pub(crate) fn with_metadata(mut self, name: &'static str, value: impl ToString) -> Self {
-        self.metadata.push((name, value.to_string()));
+        self.metadata.push((name, bounded(value.to_string())));
         self
     }
 
@@ -141,6 +157,21 @@ impl Problem {
     pub(crate) fn retry_after(mut self, after: Duration) -> Self {
         self.retry = Some(Retry::After(after));
         self
+    }
+
+    /// Keeps only the condition, the retry delay and the start of the message.
+    pub(crate) fn abbreviated(self) -> Self {
+        Self {
+            retry: self.retry,
+            ..Self::new(self.condition, truncate(&self.message, ABBREVIATED_BYTES_MAX))
+        }
+    }
+
+    /// Returns the total length of the message, the invalid fields and the metadata values.
+    pub(crate) fn text_bytes(&self) -> usize {
+        let fields = if let Detail::Fields(fields) = &self.detail { fields.as_slice() } else { &[] };
+        let metadata_bytes: usize = self.metadata.iter().map(|(_, value)| value.len()).sum();
+        self.message.len() + fields.iter().map(FieldProblem::text_bytes).sum::<usize>() + metadata_bytes
     }
 
     #[cfg(test)]
@@ -171,4 +202,10 @@ impl From<FieldError> for Problem {
     fn from(error: FieldError) -> Self {
         Self::field(&error.field, error.problem)
     }
+}
+
+/// Truncates text that may quote client input.
+pub(crate) fn bounded(text: impl Into<String>) -> String {
+    let text = text.into();
+    if text.len() > TEXT_BYTES_MAX { truncate(&text, TEXT_BYTES_MAX).to_owned() } else { text }
 }

@@ -5,6 +5,7 @@ mod control;
 mod health;
 mod http_client;
 mod json_api;
+mod limits;
 mod publish;
 mod read;
 mod routing;
@@ -69,7 +70,7 @@ const LIMITS: IngestLimits = IngestLimits {
     schema_cache_bytes: 1 << 20,
 };
 
-const READ_LIMITS: ReadLimits = ReadLimits { reads_max: 5, account_reads_max: 3 };
+const READ_LIMITS: ReadLimits = ReadLimits { reads_max: 6, account_reads_max: 3 };
 
 /// A clock that advances by a fixed step each time it is read.
 struct TestClock {
@@ -127,6 +128,7 @@ pub(crate) struct Node {
     pub(crate) ingest: Ingest,
     network: Network,
     clock: Arc<TestClock>,
+    router: axum::Router,
     channel: Channel,
     readiness: watch::Sender<Readiness>,
     tasks: TaskTracker,
@@ -236,8 +238,22 @@ impl Node {
             public_url: Some("https://node.test/".to_owned()),
             readiness: readiness.subscribe(),
         };
-        let channel = serve(services, &tasks).await;
-        Self { fs, catalog, events, ingest, network, clock, channel, readiness, tasks, stop, _dir: dir }
+        let router = services.into_served(false).unwrap().router;
+        let channel = serve(router.clone(), &tasks).await;
+        Self {
+            fs,
+            catalog,
+            events,
+            ingest,
+            network,
+            clock,
+            router,
+            channel,
+            readiness,
+            tasks,
+            stop,
+            _dir: dir,
+        }
     }
 
     /// Creates an account with the event type `paid` and the discontinued event type `old`.
@@ -285,11 +301,11 @@ async fn new_key(catalog: &Catalog, account: AccountId, role: fanfare_catalog::R
     key.text.expose().to_owned()
 }
 
-async fn serve(services: Services, tasks: &TaskTracker) -> Channel {
+async fn serve(router: axum::Router, tasks: &TaskTracker) -> Channel {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let routes = services.into_served(false).unwrap().router.into();
-    let server = Server::builder().add_routes(routes).serve_with_incoming(TcpListenerStream::new(listener));
+    let server =
+        Server::builder().add_routes(router.into()).serve_with_incoming(TcpListenerStream::new(listener));
     tasks.spawn(server);
     Channel::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap()
 }

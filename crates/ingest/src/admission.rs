@@ -1,29 +1,29 @@
 //! Admission control, which limits the total size of in-flight publish requests on a node.
 
-use std::sync::Arc;
-
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use fanfare_fairness::{FairLimiter, FairPermit};
+use fanfare_model::AccountId;
 
 use crate::rejection::Rejection;
 
+/// Memory for in-flight events, released on drop.
+pub type InflightPermit = FairPermit<AccountId>;
+
 /// A byte budget that rejects requests immediately when exhausted. Queueing here would only delay their rejection.
-#[derive(Clone, Debug)]
 pub(crate) struct Admission {
-    free_bytes: Arc<Semaphore>,
-    limit_bytes: u32,
+    bytes: FairLimiter<AccountId>,
+    limit_bytes: usize,
 }
 
 impl Admission {
     pub(crate) fn new(limit_bytes: u32) -> Self {
-        let permits = usize::try_from(limit_bytes).expect("u32 fits in usize on this platform");
-        Self { free_bytes: Arc::new(Semaphore::new(permits)), limit_bytes }
+        let limit_bytes = usize::try_from(limit_bytes).expect("u32 fits in usize on this platform");
+        Self { bytes: FairLimiter::new(limit_bytes, limit_bytes), limit_bytes }
     }
 
-    /// Reserves `size_bytes` until the permit is dropped. A request larger than the limit is admitted only if nothing
-    /// else is in flight.
-    pub(crate) fn admit(&self, size_bytes: usize) -> Result<OwnedSemaphorePermit, Rejection> {
-        let permits = u32::try_from(size_bytes).unwrap_or(u32::MAX).clamp(1, self.limit_bytes);
-        self.free_bytes.clone().try_acquire_many_owned(permits).map_err(|_| Rejection::Overloaded)
+    /// Reserves `size_bytes` of the account's share until the permit is dropped. A request larger than the limit is
+    /// admitted only if nothing else is in flight.
+    pub(crate) fn admit(&self, account: AccountId, size_bytes: usize) -> Result<InflightPermit, Rejection> {
+        self.bytes.try_acquire(account, size_bytes.clamp(1, self.limit_bytes)).ok_or(Rejection::Overloaded)
     }
 }
 
@@ -32,13 +32,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_above_the_limit_are_rejected_until_a_permit_is_dropped() {
+    fn family_that_uses_its_share_does_not_block_another() {
         let admission = Admission::new(100);
-        let first = admission.admit(60).unwrap();
-        assert!(matches!(admission.admit(41), Err(Rejection::Overloaded)));
-        let second = admission.admit(40).unwrap();
-        assert!(matches!(admission.admit(1), Err(Rejection::Overloaded)));
-        drop((first, second));
-        assert!(admission.admit(1_000).is_ok(), "an idle node admits an oversized request");
+        let [greedy, other] = [1, 2].map(|number| AccountId::from_bytes([number; 16]));
+        let admitted = (0..100).filter_map(|number| admission.admit(greedy.in_family([number; 16]), 5).ok());
+        let permits = Vec::from_iter(admitted);
+        assert_eq!(permits.len(), 15);
+        assert!(admission.admit(other, 25).is_ok());
+        assert!(matches!(admission.admit(other, 26), Err(Rejection::Overloaded)));
+        drop(permits);
+        assert!(admission.admit(other, 1_000).is_ok(), "an idle node admits an oversized request");
     }
 }

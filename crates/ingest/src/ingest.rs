@@ -11,11 +11,10 @@ use fanfare_environment::Environment;
 use fanfare_json_schema::{CompiledSchema, SchemaCache};
 use fanfare_model::PartitionId;
 use fanfare_partition::Role;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    admission::Admission,
+    admission::{Admission, InflightPermit},
     batch::{BatchSize, InflightBatch, PublishBatch},
     metrics::PublishMetrics,
     order::StreamOrder,
@@ -95,7 +94,7 @@ impl Ingest {
             self.shared.metrics.reject(rejection, expected.events);
             vec![Err(rejection.clone()); expected.events]
         };
-        let _permit = match self.admit(expected.bytes) {
+        let _permit = match self.admit(tenant, expected.bytes) {
             Ok(permit) => permit,
             Err(rejection) => return reject_all(&rejection),
         };
@@ -136,9 +135,9 @@ impl Ingest {
     /// Reserves memory for `size_bytes` of in-flight events until the permit is dropped.
     ///
     /// # Errors
-    /// Returns [`Rejection::Overloaded`] if the node has reached its in-flight limit.
-    pub fn admit(&self, size_bytes: usize) -> Result<OwnedSemaphorePermit, Rejection> {
-        self.shared.admission.admit(size_bytes)
+    /// Returns [`Rejection::Overloaded`] if the account has used its share of the node's in-flight limit.
+    pub fn admit(&self, tenant: Tenant, size_bytes: usize) -> Result<InflightPermit, Rejection> {
+        self.shared.admission.admit(tenant.account(), size_bytes)
     }
 
     #[must_use]

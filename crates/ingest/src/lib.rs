@@ -25,6 +25,7 @@ pub use fanfare_json_schema::{DataError, Violation};
 pub use fanfare_partition::{AppendError, ReadError, StoredEvent};
 
 pub use self::{
+    admission::InflightPermit,
     batch::{BatchSize, InflightBatch, PublishBatch},
     ingest::{Ingest, IngestLimits, IngestParts},
     metrics::PublishMetrics,

@@ -25,6 +25,11 @@ impl PublishSession {
         Self { ingest, tenant, order: StreamOrder::default() }
     }
 
+    #[must_use]
+    pub fn tenant(&self) -> Tenant {
+        self.tenant
+    }
+
     /// Unblocks all partitions. The producer must resend starting from its first rejected event.
     pub fn resume(&mut self) {
         self.order.resume();

@@ -93,8 +93,8 @@ impl OpenPartition {
     }
 
     fn is_over_share(&self, account: AccountId) -> bool {
-        let Some(Quota::Share { account_bytes_max }) = self.quota else { return false };
-        self.group.read(|machine| machine.usage(account)).account_bytes > account_bytes_max
+        let Some(Quota::Share { family_bytes_max }) = self.quota else { return false };
+        !self.group.read(|machine| machine.usage(account)).is_within_share(0, family_bytes_max)
     }
 }
 
@@ -419,7 +419,7 @@ impl Partition {
         segments.iter().map(|segment| segment.bytes).sum()
     }
 
-    /// Returns true if the stream has per-account shares and the account exceeds its share.
+    /// Returns true if the stream has shares and the account exceeds its part of its family's share.
     #[must_use]
     pub fn is_over_share(&self, account: AccountId) -> bool {
         self.open_backing().is_ok_and(|open| open.is_over_share(account))

@@ -205,8 +205,8 @@ impl Default for PublishConfig {
             dedup_window: Span::seconds(600),
             dedup_bytes: ByteSize::mib(128),
             entry_bytes_max: ByteSize::mib(1),
-            queue_bytes_max: ByteSize::mib(256),
-            inflight_bytes_max: ByteSize::mib(64),
+            queue_bytes_max: ByteSize::mib(384),
+            inflight_bytes_max: ByteSize::mib(96),
             stream_window_events: 4096,
             stream_window_bytes: ByteSize::mib(4),
             schema_cache_bytes: ByteSize::mib(64),
@@ -323,7 +323,7 @@ pub(crate) struct LimitsConfig {
     pub(crate) reads_max: usize,
     /// The maximum number of open event reads per account.
     pub(crate) account_reads_max: usize,
-    /// The percentage of `storage.retention_bytes` that one account can use when other accounts need the rest.
+    /// The percentage of `storage.retention_bytes` that one family can use when other accounts need the rest.
     pub(crate) retained_percent: u8,
     /// The maximum size of one account's dead letters. It must not exceed `storage.dead_letter_retention_bytes`.
     pub(crate) dead_letter_bytes_max: ByteSize,

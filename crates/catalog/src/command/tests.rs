@@ -58,7 +58,7 @@ fn commands_match_the_golden_file() {
         Change::CreateKey { account, key: key(Role::Reader, Some(Timestamp(8))) },
         Change::RotateKey { account, id: id(1), successor: key(Role::Operator, None), overlap_ends },
         Change::RevokeKey { account, id: id(1) },
-        Change::Cluster(ClusterChange::OwnLimits { account, limits }),
+        Change::Cluster(ClusterChange::OwnLimits { account, limits, family: OwnLimits::default() }),
         Change::Cluster(ClusterChange::Drain { broker }),
         Change::Cluster(ClusterChange::Undrain { broker }),
         Change::Cluster(ClusterChange::PreferLeader { partition: PartitionId::events(3), broker }),

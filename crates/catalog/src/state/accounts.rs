@@ -51,8 +51,10 @@ pub(super) fn delete(draft: &mut Draft<'_>, id: AccountId) -> Result<Object, Cha
     let keys = Arc::make_mut(&mut draft.view.keys);
     keys.retain(|_, owner| *owner != id);
     draft.view.accounts.remove(&id);
-    if draft.view.cluster.own_limits.contains_key(&id) {
-        Arc::make_mut(&mut draft.view.cluster).own_limits.remove(&id);
+    if draft.view.cluster.own_limits.contains_key(&id) || draft.view.cluster.family_limits.contains_key(&id) {
+        let cluster = Arc::make_mut(&mut draft.view.cluster);
+        cluster.own_limits.remove(&id);
+        cluster.family_limits.remove(&id);
     }
     draft.changed = true;
     Ok(Object::Nothing)
@@ -89,7 +91,12 @@ fn put(draft: &mut Draft<'_>, new: NewAccount) -> Arc<Account> {
     draft.changed = true;
     let turn = draft.view.accounts.len() % usize::from(new.partitions);
     let partition = u16::try_from(turn).expect("the remainder is less than the partition count");
-    let shard = Shard { epoch: 1, partitions: vec![partition] };
+    // Partitions count usage separately, so a family with publishing limits must not spread to more of them.
+    let limited_parent = new.parent.filter(|parent| draft.view.family_limits_of(*parent).limits_publishing());
+    let shard = match limited_parent.and_then(|parent| draft.view.account(parent)) {
+        Some(parent) => parent.account.shard.clone(),
+        None => Shard { epoch: 1, partitions: vec![partition] },
+    };
     let account = Account { id: new.id, name: new.name, shard, created: draft.now, parent: new.parent };
     let system = draft.view.accounts.values().next().map(|other| other.system.clone()).unwrap_or_default();
     draft

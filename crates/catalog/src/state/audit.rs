@@ -106,12 +106,22 @@ fn of_cluster(old: &ClusterView, new: &ClusterView, actor: Actor) -> Vec<ObjectC
     let [before, after] = [old, new].map(|view| Some(cluster(view)));
     let mut changes =
         vec![ObjectChange { account: actor.account, kind: "cluster", name: String::new(), before, after }];
-    for &account in BTreeSet::from_iter(old.own_limits.keys().chain(new.own_limits.keys())) {
-        let [before, after] = [old, new].map(|view| view.own_limits.get(&account).map(|own| json!(own)));
+    let limited =
+        [old, new].into_iter().flat_map(|view| view.own_limits.keys().chain(view.family_limits.keys()));
+    for &account in BTreeSet::from_iter(limited) {
+        let [before, after] = [old, new].map(|view| limits(view, account));
         changes.push(ObjectChange { account, kind: "limits", name: account.to_string(), before, after });
     }
     changes.retain(|change| change.before != change.after);
     changes
+}
+
+fn limits(view: &ClusterView, account: AccountId) -> Option<Value> {
+    let mut limits = view.own_limits.get(&account).map(|own| json!(own));
+    if let Some(family) = view.family_limits.get(&account) {
+        limits.get_or_insert_default()["family"] = json!(family);
+    }
+    limits
 }
 
 fn cluster(view: &ClusterView) -> Value {

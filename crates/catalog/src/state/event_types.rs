@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fanfare_model::{AccountId, Subscription};
 
-use super::{Draft, Object, check_limit, check_revision};
+use super::{Draft, Object, check_revision};
 use crate::{AccountView, ChangeError, EventType, NewEventType, ObjectKind, View, names};
 
 const KIND: ObjectKind = ObjectKind::EventType;
@@ -20,7 +20,7 @@ impl Draft<'_> {
         if view.event_type(&new.name).is_some() {
             return Err(ChangeError::Exists { kind: KIND, name: new.name });
         }
-        check_limit(KIND, view.event_types.len(), self.view.limits_of(account).event_types_max)?;
+        self.check_limits(account, KIND, 1, |view| view.event_types.len(), |limits| limits.event_types_max)?;
         let (created, revision) = (self.now, self.revision());
         let NewEventType { name, description, schema, status, is_system, sink_kinds } = new;
         let event_type = EventType {

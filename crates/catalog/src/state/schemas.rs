@@ -5,9 +5,7 @@ use std::sync::Arc;
 use fanfare_model::AccountId;
 
 use super::{Draft, Object, check_limit, check_revision};
-use crate::{
-    AccountLimits, AccountView, ChangeError, ObjectKind, Schema, SchemaSettings, SchemaVersion, names,
-};
+use crate::{AccountView, ChangeError, ObjectKind, Schema, SchemaSettings, SchemaVersion, names};
 
 const KIND: ObjectKind = ObjectKind::Schema;
 
@@ -30,7 +28,11 @@ impl Draft<'_> {
         let view = self.account(account)?;
         names::check_schema_id("schema.id", &schema.id)?;
         names::check_description("schema.description", &schema.description)?;
-        check_new(view, self.view.limits_of(account), &schema)?;
+        if view.schema(&schema.id).is_some() {
+            return Err(ChangeError::Exists { kind: KIND, name: schema.id });
+        }
+        self.check_limits(account, KIND, 1, |view| view.schemas.len(), |limits| limits.schemas_max)?;
+        self.check_document(account, &schema.versions[0].document)?;
         self.put_schema(account, schema)
     }
 
@@ -44,7 +46,7 @@ impl Draft<'_> {
         // Compatibility was checked against the latest version at the expected revision.
         check_revision(KIND, &id, self.expected_revision, schema.revision)?;
         check_limit(ObjectKind::SchemaVersion, schema.versions.len(), VERSIONS_MAX)?;
-        check_documents(self.account(account)?, self.view.limits_of(account), document.len())?;
+        self.check_document(account, &document)?;
         schema.versions.push(SchemaVersion { document: document.into(), created: self.now });
         schema.revision = self.revision();
         let number = schema.latest_version();
@@ -80,6 +82,14 @@ impl Draft<'_> {
         Ok(Object::Nothing)
     }
 
+    /// Checks that `document` fits within the limits on the total size of schemas.
+    fn check_document(&self, account: AccountId, document: &str) -> Result<(), ChangeError> {
+        let kind = ObjectKind::SchemaDocument;
+        self.check_limits(account, kind, document.len(), document_bytes, |limits| {
+            limits.schema_documents_bytes_max
+        })
+    }
+
     fn put_schema(&mut self, account: AccountId, schema: Schema) -> Result<Object, ChangeError> {
         let schema = Arc::new(schema);
         self.edit(account)?.schemas.insert(schema.id.clone(), schema.clone());
@@ -93,22 +103,7 @@ fn find<'a>(view: &'a AccountView, id: &str) -> Result<&'a Schema, ChangeError> 
     found.ok_or_else(|| ChangeError::NotFound { kind: KIND, name: id.to_owned() })
 }
 
-/// Checks that the schema does not exist and fits within the account's limits on schema count and total size.
-fn check_new(view: &AccountView, limits: AccountLimits, schema: &Schema) -> Result<(), ChangeError> {
-    if view.schema(&schema.id).is_some() {
-        return Err(ChangeError::Exists { kind: KIND, name: schema.id.clone() });
-    }
-    check_limit(KIND, view.schemas.len(), limits.schemas_max)?;
-    check_documents(view, limits, schema.versions[0].document.len())
-}
-
-/// Checks that `added_bytes` more would not exceed the account's limit on total schema size.
-fn check_documents(view: &AccountView, limits: AccountLimits, added_bytes: usize) -> Result<(), ChangeError> {
-    let limit = limits.schema_documents_bytes_max;
+fn document_bytes(view: &AccountView) -> usize {
     let versions = view.schemas.values().flat_map(|schema| &schema.versions);
-    let kept_bytes: usize = versions.map(|version| version.document.len()).sum();
-    match (kept_bytes + added_bytes) as u64 > limit {
-        true => Err(ChangeError::Limit { kind: ObjectKind::SchemaDocument, limit }),
-        false => Ok(()),
-    }
+    versions.map(|version| version.document.len()).sum()
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use fanfare_model::{AccountId, Secret, Sink, SinkConfig, SinkId};
 
-use super::{Draft, Object, api_keys::with_account_keys, check_limit, check_revision};
+use super::{Draft, Object, api_keys::with_account_keys, check_revision};
 use crate::{AccountView, ChangeError, NewSink, ObjectKind, names};
 
 const KIND: ObjectKind = ObjectKind::Sink;
@@ -24,7 +24,7 @@ impl Draft<'_> {
         if view.sinks.contains_key(&id) {
             return Err(ChangeError::Exists { kind: KIND, name: id.to_string() });
         }
-        check_limit(KIND, view.sinks.len(), self.view.limits_of(account).sinks_max)?;
+        self.check_limits(account, KIND, 1, |view| view.sinks.len(), |limits| limits.sinks_max)?;
         let (created, revision) = (self.now, self.revision());
         let NewSink { name, description, config, delivery } = spec;
         let config = with_account_keys(view, config, created);

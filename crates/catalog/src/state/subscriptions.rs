@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use fanfare_model::{AccountId, EarlierSink, StartAt, SubscribedType, Subscription, SubscriptionId};
 
-use super::{Draft, Object, check_limit, check_revision};
+use super::{Draft, Object, check_revision};
 use crate::{
     AccountView, ChangeError, EventTypeStatus, NewSubscription, ObjectKind, Schema,
     command::CreatedSubscription, names,
@@ -29,7 +29,13 @@ impl Draft<'_> {
         if view.subscriptions.contains_key(&id) {
             return Err(ChangeError::Exists { kind: KIND, name: id.to_string() });
         }
-        check_limit(KIND, view.subscriptions.len(), self.view.limits_of(account).subscriptions_max)?;
+        self.check_limits(
+            account,
+            KIND,
+            1,
+            |view| view.subscriptions.len(),
+            |limits| limits.subscriptions_max,
+        )?;
         let (now, revision) = (self.now, self.revision());
         self.put_subscription(Subscription {
             id,

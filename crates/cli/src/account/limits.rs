@@ -13,6 +13,9 @@ use crate::{failure::Failure, session::Session};
 pub struct LimitsArguments {
     /// Account name or ID [default: the defaults for all accounts]
     id: Option<String>,
+    /// Apply the given limits to the totals of the account and its subaccounts
+    #[arg(long, requires = "id", conflicts_with = "max_subaccounts")]
+    family: bool,
     /// Maximum number of sinks
     #[arg(long, value_name = "COUNT|default")]
     max_sinks: Option<NewLimit>,
@@ -73,9 +76,10 @@ pub(super) async fn run(arguments: LimitsArguments, session: &Session) -> Result
 /// Returns the update that the arguments describe. Its mask is empty if they change nothing.
 fn request(arguments: LimitsArguments) -> v1::UpdateAccountLimitsRequest {
     let mut paths = Vec::new();
+    let scope = if arguments.family { "family" } else { "own" };
     let mut limit = |path: &str, new: Option<NewLimit>| {
         let NewLimit(limit) = new?;
-        paths.push(format!("own.{path}"));
+        paths.push(format!("{scope}.{path}"));
         limit
     };
     let limits = v1::AccountLimits {
@@ -89,9 +93,10 @@ fn request(arguments: LimitsArguments) -> v1::UpdateAccountLimitsRequest {
         retained_bytes_max: limit("retained_bytes_max", arguments.max_retained_bytes),
         subaccounts_max: limit("subaccounts_max", arguments.max_subaccounts),
     };
+    let (own, family) = if arguments.family { (None, Some(limits)) } else { (Some(limits), None) };
     v1::UpdateAccountLimitsRequest {
         account_id: arguments.id.unwrap_or_default(),
-        settings: Some(v1::LimitSettings { limits: None, own: Some(limits) }),
+        settings: Some(v1::LimitSettings { limits: None, own, family }),
         update_mask: Some(FieldMask { paths }),
     }
 }
@@ -122,6 +127,10 @@ mod tests {
             ("AC1", Some(500), None)
         );
         assert!(read(&[]).unwrap().update_mask.unwrap().paths.is_empty());
+        let family = read(&["AC1", "--family", "--max-sinks", "5"]).unwrap();
+        assert_eq!(family.update_mask.unwrap().paths, ["family.sinks_max"]);
+        assert_eq!(family.settings.unwrap().family.unwrap().sinks_max, Some(5));
+        assert!(read(&["--family", "--max-sinks", "5"]).is_err());
         assert!(read(&["--max-sinks", "many"]).is_err());
     }
 }

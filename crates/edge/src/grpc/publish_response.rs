@@ -2,32 +2,24 @@
 
 use fanfare_ingest::PublishOutcome;
 use fanfare_proto::v1::{PublishResult, publish_result::Outcome};
-use prost::Message;
 use tonic::Status;
 
 use super::{position, status, wire::RequestError};
-use crate::problem::{Condition, Problem};
-
-/// The budget for detailed errors in one response. Later errors are abbreviated, because a request can have thousands
-/// of events and clients accept only 4 MiB by default.
-const FULL_STATUSES_BYTES_MAX: usize = 1 << 20;
+use crate::{
+    batch_limits::{ErrorBudget, too_many_events},
+    problem::{Condition, Problem},
+};
 
 /// Returns one result per event, in order.
 pub(super) fn results(outcomes: impl IntoIterator<Item = PublishOutcome>) -> Vec<PublishResult> {
-    let mut remaining_bytes = FULL_STATUSES_BYTES_MAX;
+    let mut errors = ErrorBudget::default();
     let result = |outcome: PublishOutcome| match outcome {
         Ok(committed) => PublishResult {
             outcome: Some(Outcome::Position(position::to_api(committed.partition, committed.offset))),
             duplicate: committed.duplicate,
         },
         Err(rejection) => {
-            let problem = Problem::from(&rejection);
-            let error = if remaining_bytes > 0 {
-                status::embedded(problem)
-            } else {
-                status::embedded_short(&problem)
-            };
-            remaining_bytes = remaining_bytes.saturating_sub(error.encoded_len());
+            let error = status::embedded(errors.problem(&rejection));
             PublishResult { outcome: Some(Outcome::Error(error)), duplicate: false }
         }
     };
@@ -36,11 +28,12 @@ pub(super) fn results(outcomes: impl IntoIterator<Item = PublishOutcome>) -> Vec
 
 /// Returns the status for a request that cannot be parsed.
 pub(super) fn malformed_request(error: &RequestError) -> Status {
-    let condition = match error {
-        RequestError::Malformed => Condition::RequestMalformed,
-        RequestError::TooManyEvents => Condition::RequestTooLarge,
-    };
-    Problem::request(condition, "events", error.to_string()).into()
+    match error {
+        RequestError::Malformed => {
+            Problem::request(Condition::RequestMalformed, "events", error.to_string()).into()
+        }
+        RequestError::TooManyEvents => too_many_events().into(),
+    }
 }
 
 /// Returns the status for an oversized request. Unlike tonic's own error, it states the limit and the fix.
@@ -52,6 +45,7 @@ pub(super) fn request_too_large(limit_bytes: usize) -> Status {
 #[cfg(test)]
 mod tests {
     use fanfare_ingest::Rejection;
+    use prost::Message;
     use tonic::Code;
     use tonic_types::RpcStatusExt;
 
@@ -63,7 +57,7 @@ mod tests {
     #[test]
     fn response_with_only_errors_fits_client_limit() {
         let rejection = || Rejection::invalid("source", "long ".repeat(1000));
-        let results = results((0..crate::grpc::EVENTS_MAX).map(|_| Err(rejection())));
+        let results = results((0..crate::batch_limits::EVENTS_MAX).map(|_| Err(rejection())));
         let bytes: usize = results.iter().map(Message::encoded_len).sum();
         assert!(bytes < CLIENT_BYTES_MAX, "{bytes} bytes");
         for result in [results.first(), results.last()] {

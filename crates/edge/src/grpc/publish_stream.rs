@@ -13,7 +13,7 @@ mod request_reader;
 mod response_writer;
 
 use bytes::Bytes;
-use fanfare_ingest::{InflightBatch, Ingest};
+use fanfare_ingest::{InflightBatch, InflightPermit, Ingest};
 use fanfare_proto::v1::{PublishRoute, PublishStreamResponse};
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
@@ -65,8 +65,10 @@ enum StreamItem {
 struct StreamBatch {
     requests: Vec<PendingRequest>,
     inflight: InflightBatch,
-    /// Permits from the stream's window and the node's memory budget. They are released once the response is queued.
+    /// Permits from the stream's window. They are released once the response is queued.
     permits: Vec<OwnedSemaphorePermit>,
+    /// Permits from the node's memory budget. They are released once the events have an outcome.
+    memory: Vec<InflightPermit>,
 }
 
 /// A request that awaits its response.

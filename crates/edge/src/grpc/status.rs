@@ -7,14 +7,13 @@ use prost::Message;
 use tonic::Status;
 use tonic_types::{ErrorDetails, PreconditionViolation, QuotaViolation, StatusExt, pb};
 
-use crate::problem::{Detail, FieldProblem, Problem, Retry, Row};
+use crate::problem::{Detail, FieldProblem, Problem, Retry};
 
 /// The domain of every `ErrorInfo`.
 const DOMAIN: &str = "fanfare.dev";
 /// A status is sent in HTTP headers, which clients limit to 8 KiB, so its parts are truncated to these lengths. The
 /// message appears twice, and percent-encoding can triple its size.
 const MESSAGE_BYTES_MAX: usize = 768;
-const SHORT_MESSAGE_BYTES_MAX: usize = 96;
 const NAME_BYTES_MAX: usize = 256;
 const DESCRIPTION_BYTES_MAX: usize = 512;
 const FIELDS_BYTES_MAX: usize = 2 << 10;
@@ -55,18 +54,6 @@ impl From<Problem> for Status {
 pub(super) fn embedded(problem: Problem) -> pb::Status {
     // The details of a tonic status are an encoded `google.rpc.Status`.
     pb::Status::decode(Status::from(problem).details()).expect("the status details were just encoded")
-}
-
-/// Like [`embedded`], but includes only the code, the reason, the retry delay and the start of the message.
-pub(super) fn embedded_short(problem: &Problem) -> pb::Status {
-    let Row { code, reason, retry, .. } = problem.row();
-    let mut details = ErrorDetails::with_error_info(reason, DOMAIN, HashMap::new());
-    if let Some(after) = retry_after(retry) {
-        details.set_retry_info(Some(after));
-    }
-    let status =
-        Status::with_error_details(code, truncate(problem.message(), SHORT_MESSAGE_BYTES_MAX), details);
-    pb::Status::decode(status.details()).expect("the status details were just encoded")
 }
 
 /// Adds as many field violations as fit in [`FIELDS_BYTES_MAX`].

@@ -13,8 +13,8 @@ use tonic::{
 };
 use tonic_prost::ProstEncoder;
 
-/// The maximum number of events per request. This bounds the response, since a result can be larger than its event.
-pub(crate) const EVENTS_MAX: usize = 10_000;
+use crate::batch_limits::EVENTS_MAX;
+
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// A codec that leaves requests as raw bytes and encodes responses with prost.
@@ -63,7 +63,7 @@ impl Decoder for RawDecoder {
 pub(crate) enum RequestError {
     #[error("the request is not a valid protobuf message for this method")]
     Malformed,
-    #[error("the request has more than {EVENTS_MAX} events: split it into several requests")]
+    #[error("the request has too many events")]
     TooManyEvents,
 }
 

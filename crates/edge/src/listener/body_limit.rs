@@ -39,15 +39,14 @@ pub(super) struct ReceiveBudget(FairLimiter<Caller>);
 pub(super) struct BudgetShare(Mutex<FairPermit<Caller>>);
 
 impl ReceiveBudget {
-    /// One caller can hold at most `caller_bytes_max`, and never more than it leaves free for others.
+    /// One caller can hold at most `caller_bytes_max`, and never more than its fair share.
     pub(super) fn new(bytes_max: usize, caller_bytes_max: usize) -> Self {
         Self(FairLimiter::new(bytes_max, caller_bytes_max))
     }
 
     /// Returns an empty share for `caller`.
     pub(super) fn share(&self, caller: Caller) -> Arc<BudgetShare> {
-        let nothing = self.0.try_acquire(caller, 0).expect("acquiring zero bytes always succeeds");
-        Arc::new(BudgetShare(Mutex::new(nothing)))
+        Arc::new(BudgetShare(Mutex::new(self.0.empty_permit(caller))))
     }
 
     #[cfg(test)]
@@ -319,8 +318,8 @@ mod tests {
         let budget = ReceiveBudget::new(120, 120);
         let first = budget.share(Some(AccountId::from_bytes([1; 16])));
         let second = budget.share(Some(AccountId::from_bytes([2; 16])));
-        assert!(first.try_reserve(60) && !first.try_reserve(1), "half stays free for others");
-        assert!(second.try_reserve(20) && !second.try_reserve(30));
+        assert!(first.try_reserve(78) && !first.try_reserve(1), "the rest stays free for others");
+        assert!(second.try_reserve(20) && !second.try_reserve(20));
         first.release(40);
         assert!(second.try_reserve(20));
         drop(second);

@@ -1,15 +1,12 @@
 //! Limits the number of connections and the unread bytes that each can buffer.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use fanfare_fairness::{FairLimiter, FairPermit};
+use fanfare_fairness::{ConnectionSlot, ConnectionSlots, FairLimiter, FairPermit};
 use fanfare_model::AccountId;
 use parking_lot::Mutex;
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout,
-};
-use tokio_util::sync::CancellationToken;
+
+use crate::auth::KeyOwner;
 
 /// HTTP/2's initial connection window, which cannot be reduced.
 const WINDOW_MIN: usize = 65_535;
@@ -22,99 +19,67 @@ pub const CONNECTION_BYTES_MIN: usize = WINDOW_MIN + FRAME_MIN;
 /// A new connection gets the free memory divided by this number, so that enough remains for later ones.
 const FREE_MEMORY_DIVISOR: usize = 32;
 
-/// How long to wait for an evicted connection to release its slot.
-const EVICTION_WAIT_MAX: Duration = Duration::from_secs(1);
-
 /// Issues connection permits, each with a share of the receive buffer memory.
 ///
-/// When all slots are in use, the oldest unauthenticated connection is evicted. A legitimate client authenticates with
-/// its first request. A quarter of the slots is reserved for unauthenticated connections.
+/// Accounts share three quarters of the slots. The rest is for connections that have not authenticated yet, and up to
+/// half of it for operators who get no slot from their account's share.
 #[derive(Clone)]
-pub(super) struct ConnectionLimiter(Arc<Slots>);
+pub(super) struct ConnectionLimiter(Arc<Shared>);
 
-struct Slots {
-    permits: Arc<Semaphore>,
+struct Shared {
+    slots: ConnectionSlots,
     /// The unallocated memory beyond every connection's minimum share.
     extra_free: Mutex<usize>,
     accounts: FairLimiter<AccountId>,
-    keyless: Mutex<KeylessConnections>,
-}
-
-/// The connections that have not authenticated, oldest first.
-#[derive(Default)]
-struct KeylessConnections {
-    next: u64,
-    evictions: BTreeMap<u64, CancellationToken>,
+    operators: FairLimiter<AccountId>,
 }
 
 /// The permit for one connection. Dropping it releases the slot and the memory.
 pub(super) struct ConnectionPermit {
-    slots: Arc<Slots>,
-    number: u64,
-    evicted: CancellationToken,
+    shared: Arc<Shared>,
     extra: usize,
     account: Mutex<Option<FairPermit<AccountId>>>,
-    _permit: OwnedSemaphorePermit,
+    slot: ConnectionSlot,
 }
 
 impl ConnectionLimiter {
     /// `bytes_max` must allow [`CONNECTION_BYTES_MIN`] for each of `connections_max` connections.
     pub(super) fn new(connections_max: usize, bytes_max: usize) -> Self {
-        let connections_max = connections_max.min(Semaphore::MAX_PERMITS);
         let extra_free = bytes_max.saturating_sub(connections_max.saturating_mul(CONNECTION_BYTES_MIN));
-        let accounts_max = (connections_max - connections_max / 4).max(1);
-        Self(Arc::new(Slots {
-            permits: Arc::new(Semaphore::new(connections_max)),
+        let (accounts_max, operators_max) = (connections_max - connections_max / 4, connections_max / 8);
+        Self(Arc::new(Shared {
+            slots: ConnectionSlots::new(connections_max),
             extra_free: Mutex::new(extra_free),
             accounts: FairLimiter::new(accounts_max, accounts_max),
-            keyless: Mutex::default(),
+            operators: FairLimiter::new(operators_max, operators_max),
         }))
     }
 
     /// Acquires a permit, evicting an unauthenticated connection if necessary. Returns `None` if no slot can be freed.
     pub(super) async fn acquire(&self) -> Option<Arc<ConnectionPermit>> {
-        let Slots { permits, extra_free, keyless, .. } = &*self.0;
-        let permit = match permits.clone().try_acquire_owned() {
-            Ok(permit) => permit,
-            Err(_) => {
-                let (_, oldest) = keyless.lock().evictions.pop_first()?;
-                oldest.cancel();
-                timeout(EVICTION_WAIT_MAX, permits.clone().acquire_owned()).await.ok()?.ok()?
-            }
-        };
-        let extra = {
-            let mut extra_free = extra_free.lock();
-            let extra = (*extra_free / FREE_MEMORY_DIVISOR).min(CONNECTION_BYTES_MAX - CONNECTION_BYTES_MIN);
-            *extra_free -= extra;
-            extra
-        };
-        let evicted = CancellationToken::new();
-        let mut keyless = keyless.lock();
-        let number = keyless.next;
-        keyless.next += 1;
-        keyless.evictions.insert(number, evicted.clone());
-        drop(keyless);
-        let (slots, account) = (self.0.clone(), Mutex::default());
-        Some(Arc::new(ConnectionPermit { slots, number, evicted, extra, account, _permit: permit }))
+        let slot = self.0.slots.acquire().await?;
+        let mut extra_free = self.0.extra_free.lock();
+        let extra = (*extra_free / FREE_MEMORY_DIVISOR).min(CONNECTION_BYTES_MAX - CONNECTION_BYTES_MIN);
+        *extra_free -= extra;
+        Some(Arc::new(ConnectionPermit { shared: self.0.clone(), extra, account: Mutex::default(), slot }))
     }
 }
 
 impl ConnectionPermit {
-    /// Assigns the connection to `account`. Returns false if the account has already reached its connection limit.
-    pub(super) fn belongs_to(&self, account: AccountId) -> bool {
+    /// Assigns the connection to the owner's account. Returns false if it has already reached its connection limit.
+    pub(super) fn belongs_to(&self, owner: KeyOwner) -> bool {
+        let Shared { accounts, operators, .. } = &*self.shared;
         let mut held = self.account.lock();
         if held.is_none() {
-            *held = self.slots.accounts.try_acquire(account, 1);
-            if held.is_some() {
-                self.slots.keyless.lock().evictions.remove(&self.number);
-            }
+            let reserve = || owner.is_operator.then_some(operators)?.try_acquire(owner.account, 1);
+            *held = accounts.try_acquire(owner.account, 1).or_else(reserve).inspect(|_| self.slot.keep());
         }
         held.is_some()
     }
 
     /// Completes when the connection is evicted.
     pub(super) async fn evicted(&self) {
-        self.evicted.cancelled().await;
+        self.slot.evicted().await;
     }
 
     /// Returns the maximum frame size. HTTP/2 buffers a whole frame before it can be read.
@@ -140,8 +105,7 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        *self.slots.extra_free.lock() += self.extra;
-        self.slots.keyless.lock().evictions.remove(&self.number);
+        *self.shared.extra_free.lock() += self.extra;
     }
 }
 
@@ -149,13 +113,21 @@ impl Drop for ConnectionPermit {
 mod tests {
     use super::*;
 
-    fn account(number: u8) -> AccountId {
-        AccountId::from_bytes([number; 16])
+    async fn connect(limiter: &ConnectionLimiter, owner: KeyOwner) -> Option<Arc<ConnectionPermit>> {
+        let permit = limiter.acquire().await?;
+        permit.belongs_to(owner).then_some(permit)
     }
 
-    async fn with_key(limiter: &ConnectionLimiter, number: u8) -> Option<Arc<ConnectionPermit>> {
-        let permit = limiter.acquire().await?;
-        permit.belongs_to(account(number)).then_some(permit)
+    /// Opens as many connections as possible for 100 accounts of one family.
+    async fn fill(limiter: &ConnectionLimiter, family: u8) -> Vec<Arc<ConnectionPermit>> {
+        let mut held = Vec::new();
+        for number in 0..100 {
+            let account = AccountId::from_bytes([family; 16]).in_family([number; 16]);
+            while let Some(permit) = connect(limiter, KeyOwner { account, is_operator: false }).await {
+                held.push(permit);
+            }
+        }
+        held
     }
 
     #[tokio::test]
@@ -185,33 +157,17 @@ mod tests {
         assert!(both.0.is_some() && both.1.is_some());
         drop(both);
         assert_eq!(limiter.acquire().await.map(|permit| permit.window_bytes()), window);
-        assert!(limiter.0.keyless.lock().evictions.is_empty());
     }
 
     #[tokio::test]
-    async fn one_account_cannot_use_all_connections() {
+    async fn no_family_can_use_all_connections_and_operators_can_always_connect() {
         let limiter = ConnectionLimiter::new(512, 256 << 20);
         let mut held = Vec::new();
-        while let Some(permit) = with_key(&limiter, 1).await {
-            held.push(permit);
+        for family in 1..=8 {
+            held.push(fill(&limiter, family).await);
         }
-        assert_eq!(held.len(), 192);
-        assert!(with_key(&limiter, 2).await.is_some());
-    }
-
-    #[tokio::test]
-    async fn oldest_unauthenticated_connection_is_evicted() {
-        let limiter = ConnectionLimiter::new(4, 4 * CONNECTION_BYTES_MIN);
-        let keyed = with_key(&limiter, 1).await.unwrap();
-        let mut keyless = Vec::new();
-        for _ in 0..3 {
-            keyless.push(limiter.acquire().await.unwrap());
-        }
-        let oldest = keyless.remove(0);
-        let (newest, ()) = tokio::join!(with_key(&limiter, 2), async {
-            oldest.evicted().await;
-            drop(oldest);
-        });
-        assert!(newest.is_some() && !keyed.evicted.is_cancelled());
+        assert_eq!((held[0].len(), held[1].len(), held[7].len()), (288, 72, 0));
+        let operator = KeyOwner { account: AccountId::from_bytes([1; 16]), is_operator: true };
+        assert!(connect(&limiter, operator).await.is_some());
     }
 }

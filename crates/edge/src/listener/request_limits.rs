@@ -14,7 +14,7 @@ use axum::{Router, body::Body as AxumBody};
 use bytes::Bytes;
 use fanfare_fairness::{FairLimiter, FairPermit};
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, Request, Response, request::Parts};
+use http::{Request, Response, request::Parts};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tower::Service;
 
@@ -25,7 +25,7 @@ use super::{
     overloaded,
 };
 use crate::{
-    auth::Identify,
+    auth::{Identify, KeyOwner},
     body::{ReserveMemory, is_grpc},
     problem::Problem,
 };
@@ -42,6 +42,12 @@ const CHECK_BYTES_MAX: usize = 16 << 10;
 const OPEN_CALLS: &str = "/grpc.";
 const OPEN_REQUESTS_MAX: usize = 64;
 const OPEN_BYTES_MAX: usize = 1 << 20;
+/// The path prefixes for publishing and reading events. An operator's requests to any other path have their own limits,
+/// so that an operator can manage a node that tenants have overloaded.
+const EVENT_CALLS: [&str; 4] =
+    ["/fanfare.v1.PublisherService/", "/fanfare.v1.ReaderService/", "/events", "/api/v1/events"];
+const OPERATOR_REQUESTS_MAX: usize = 256;
+const OPERATOR_BYTES_MAX: usize = 16 << 20;
 
 /// Permits for concurrent requests and memory for their bodies. No single caller can use all of either.
 #[derive(Clone)]
@@ -56,9 +62,9 @@ impl CallLimits {
         Self { permits: FairLimiter::new(calls_max, calls_max), receiving }
     }
 
-    /// Creates limits for unauthenticated requests, which all count as one caller.
+    /// Creates limits that one caller can use completely.
     fn unshared(calls_max: usize, receiving_bytes_max: usize) -> Self {
-        // A single owner gets half of a fair limit.
+        // A single owner gets more than half of a fair limit.
         let receiving = ReceiveBudget::new(receiving_bytes_max * 2, receiving_bytes_max);
         Self { permits: FairLimiter::new(calls_max * 2, calls_max), receiving }
     }
@@ -78,6 +84,7 @@ pub(crate) struct Served {
 pub(super) struct SharedRoutes {
     served: Served,
     tenants: CallLimits,
+    operators: CallLimits,
     open: CallLimits,
 }
 
@@ -87,6 +94,7 @@ impl SharedRoutes {
             // Otherwise axum converts each handler into a service again for every request.
             served: Served { router: served.router.with_state(()), ..served },
             tenants: CallLimits::new(limits.requests_max, limits.arriving_bytes_max),
+            operators: CallLimits::unshared(OPERATOR_REQUESTS_MAX, OPERATOR_BYTES_MAX),
             open: CallLimits::unshared(OPEN_REQUESTS_MAX, OPEN_BYTES_MAX),
         }
     }
@@ -134,11 +142,11 @@ impl LimitedRoutes {
         Self { shared, checks, activity, connection }
     }
 
-    /// Identifies the caller. Fails if its account has already reached its connection limit.
-    fn caller(&self, headers: &HeaderMap) -> Result<Caller, Problem> {
-        let Some(account) = (self.shared.served.identify)(headers) else { return Ok(None) };
-        if self.connection.belongs_to(account) {
-            return Ok(Some(account));
+    /// Assigns the connection to the caller. Fails if its account has already reached its connection limit.
+    fn caller(&self, owner: Option<KeyOwner>) -> Result<Caller, Problem> {
+        let Some(owner) = owner else { return Ok(None) };
+        if self.connection.belongs_to(owner) {
+            return Ok(Some(owner.account));
         }
         Err(overloaded(
             "the account has reached its connection limit: close some connections, or reuse one for several \
@@ -160,9 +168,11 @@ impl hyper::service::Service<Request<Incoming>> for LimitedRoutes {
             CHECK_CALL => (&self.checks, Ok(None), None),
             _ if path.starts_with(OPEN_CALLS) => (&self.shared.open, Ok(None), None),
             _ => {
-                let caller = self.caller(&parts.headers);
-                let has_key = !matches!(caller, Ok(None));
-                (&self.shared.tenants, caller, Some(RunningCall::begin(self.activity.clone(), has_key)))
+                let owner = (self.shared.served.identify)(&parts.headers);
+                let is_reserved = owner.is_some_and(|owner| owner.is_operator)
+                    && !EVENT_CALLS.iter().any(|prefix| path.starts_with(prefix));
+                let limits = if is_reserved { &self.shared.operators } else { &self.shared.tenants };
+                (limits, self.caller(owner), Some(RunningCall::begin(self.activity.clone(), owner.is_some())))
             }
         };
         let permitted = caller.and_then(|caller| {

@@ -92,6 +92,17 @@ impl Service<Request<TonicBody>> for Reading {
     }
 }
 
+/// Identifies callers by the number in `x-account`. Account 0 is an operator, and 10 to 19 are one family.
+fn served(routes: Routes) -> Served {
+    let identify: crate::auth::Identify = Arc::new(|headers| {
+        let number: u8 = headers.get("x-account")?.to_str().ok()?.parse().ok()?;
+        let family = number.min(10);
+        let account = AccountId::from_bytes([family; 16]).in_family([number; 16]);
+        Some(crate::auth::KeyOwner { account, is_operator: number == 0 })
+    });
+    Served { router: routes.into_axum_router(), identify, reject: crate::router::reject }
+}
+
 struct Listener {
     address: SocketAddr,
     service: Reading,
@@ -112,17 +123,8 @@ impl Listener {
             Reading { turns: Arc::new(Semaphore::new(0)), begun: Arc::default(), received: Arc::default() };
         let (_, health) = tonic_health::server::health_reporter();
         let routes = Routes::new(service.clone()).add_service(health);
-        let identify: crate::auth::Identify = Arc::new(|headers| {
-            let number = headers.get("x-account")?.to_str().ok()?.parse().ok()?;
-            Some(AccountId::from_bytes([number; 16]))
-        });
         let port = PublicPort { listener: socket, certificate };
-        tasks.spawn(serve(
-            port,
-            Served { router: routes.into_axum_router(), identify, reject: crate::router::reject },
-            limits,
-            stop.clone(),
-        ));
+        tasks.spawn(serve(port, served(routes), limits, stop.clone()));
         Self { address, service, stop, tasks }
     }
 
@@ -245,11 +247,11 @@ async fn connections_beyond_the_limit_are_closed_until_one_ends() {
 }
 
 #[tokio::test]
-async fn excess_calls_are_rejected_except_health_checks() {
+async fn excess_calls_are_rejected_except_health_checks_and_management_by_operators() {
     let listener = Listener::start(LIMITS).await;
     let mut client = listener.connect().await;
     let mut open = Vec::new();
-    for account in [1, 1, 2] {
+    for account in [1, 2, 3] {
         let (sender, body) = channel_body();
         let mut client = client.clone().of(account);
         open.push((sender, listener.tasks.spawn(async move { client.call(CALL, body).await })));
@@ -259,6 +261,12 @@ async fn excess_calls_are_rejected_except_health_checks() {
     let rejection = client.call(CALL, whole(message(1))).await.unwrap_err();
     assert_eq!(code_and_retry(&rejection), (Code::ResourceExhausted, true));
     client.call(CHECK_CALL, whole(message(0))).await.unwrap();
+    let mut operator = client.clone().of(0);
+    let rejection = operator.call(CALL, whole(message(1))).await.unwrap_err();
+    assert_eq!(rejection.code(), Code::ResourceExhausted, "publishing has no reserve");
+    let passed =
+        operator.call("/fanfare.v1.AccountService/ListAccounts", whole(message(1))).await.unwrap_err();
+    assert_eq!(passed.code(), Code::Unimplemented, "the request reaches the router");
     for (sender, response) in open {
         sender.send(part(&message(2))).await.unwrap();
         drop(sender);
@@ -281,16 +289,16 @@ async fn unauthenticated_connections_are_evicted() {
 }
 
 #[tokio::test]
-async fn one_account_cannot_use_all_call_permits() {
+async fn one_family_cannot_use_all_call_permits() {
     let listener = Listener::start(ListenerLimits { requests_max: 8, ..LIMITS }).await;
-    let mut client = listener.connect().await.of(1);
+    let mut client = listener.connect().await.of(19);
     let mut open = Vec::new();
-    for _ in 0..4 {
+    for subaccount in 10..16 {
         let (sender, body) = channel_body();
-        let mut client = client.clone();
+        let mut client = client.clone().of(subaccount);
         open.push((sender, listener.tasks.spawn(async move { client.call(STREAMING_CALL, body).await })));
     }
-    until("all calls have started", || listener.service.begun.load(Ordering::SeqCst) == 4).await;
+    until("all calls have started", || listener.service.begun.load(Ordering::SeqCst) == 6).await;
     let rejection = client.call(CALL, whole(message(1))).await.unwrap_err();
     assert_eq!(code_and_retry(&rejection), (Code::ResourceExhausted, true));
     let mut other = listener.connect().await.of(2);
@@ -346,7 +354,7 @@ async fn incoming_bytes_are_limited_across_connections() {
     let begun = message(90_000);
     sender.send(part(&begun[..50_000])).await.unwrap();
     until("they arrive", || listener.service.received.load(Ordering::SeqCst) == 50_000).await;
-    let rejection = second.call(CALL, whole(message(60_000))).await.unwrap_err();
+    let rejection = second.call(CALL, whole(message(90_000))).await.unwrap_err();
     assert_eq!(code_and_retry(&rejection), (Code::ResourceExhausted, true));
     assert_eq!(
         second.call(CALL, whole(message(5_000))).await.unwrap(),
@@ -465,6 +473,23 @@ async fn a_connection_without_a_first_call_is_closed_early() {
         timeout(20 * soon, wait_until_idle(&activity, soon, late)).await.is_err(),
         "the connection has made a call"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn http1_connection_stays_open_between_requests_until_the_idle_timeout() {
+    let connection = Connection {
+        permit: ConnectionLimiter::new(1, CONNECTION_BYTES_MIN).acquire().await.unwrap(),
+        shared: SharedRoutes::new(served(Routes::default()), &LIMITS),
+        idle: LIMITS.idle_timeout,
+        stop: CancellationToken::new(),
+    };
+    let (mut client, server) = tokio::io::duplex(1 << 10);
+    let started = Instant::now();
+    // The second request never ends its headers.
+    client.write_all(b"GET / HTTP/1.1\r\nhost: node\r\nx-account: 1\r\n\r\nGET / HT").await.unwrap();
+    connection.serve(server).await;
+    let open = started.elapsed();
+    assert!(open >= LIMITS.idle_timeout && open <= 2 * LIMITS.idle_timeout, "{open:?}");
 }
 
 #[test]

@@ -8,9 +8,6 @@ use serde_json::{Value, json};
 
 use super::{Detail, Problem, Retry};
 
-/// Messages and field names can quote client input, so they are truncated to this length.
-const TEXT_BYTES_MAX: usize = 2 << 10;
-
 impl Problem {
     pub(crate) fn http_status(&self) -> StatusCode {
         StatusCode::from_u16(self.row().http_status).expect("the table contains valid HTTP statuses")
@@ -24,19 +21,17 @@ impl Problem {
 
     /// Returns the problem details object. Clients identify the problem by the extension member `reason`.
     pub(crate) fn to_json(&self) -> Value {
-        let truncated = |text: &str| fanfare_api::truncate(text, TEXT_BYTES_MAX).to_owned();
         let status = self.http_status();
         let mut document = json!({
             "type": "about:blank",
             "title": status.canonical_reason(),
             "status": status.as_u16(),
             "reason": self.row().reason,
-            "detail": truncated(&self.message),
+            "detail": self.message,
         });
         if let Detail::Fields(fields) = &self.detail {
-            let errors = fields.iter().map(
-                |error| json!({ "field": truncated(&error.field), "detail": truncated(&error.description) }),
-            );
+            let errors =
+                fields.iter().map(|error| json!({ "field": error.field, "detail": error.description }));
             document["errors"] = errors.collect();
         }
         if !self.metadata.is_empty() {

@@ -196,7 +196,7 @@ impl From<ChangeError> for Problem {
                 Problem::new(Condition::LastUndrainedNode, message.clone())
                     .with_detail(Detail::Precondition { subject: broker.to_string(), description: message })
             }
-            ChangeError::Limit { kind, .. } => {
+            ChangeError::Limit { kind, .. } | ChangeError::FamilyLimit { kind, .. } => {
                 let kind = kind.plural();
                 let advice = format!(
                     "{message}: delete some that you no longer need, or ask the operator to raise the limit"

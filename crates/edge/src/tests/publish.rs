@@ -7,7 +7,7 @@ use prost::Message;
 use tonic_types::{RpcStatusExt, pb};
 
 use super::*;
-use crate::grpc::EVENTS_MAX;
+use crate::batch_limits::EVENTS_MAX;
 
 const ORDER_SCHEMA: &str = r#"{"type": "object", "required": ["id"], "properties":
     {"id": {"type": "integer"}, "lines": {"items": {"type": "object", "required": ["sku"]}}}}"#;
@@ -305,7 +305,8 @@ async fn oversized_request_errors_state_the_limit() {
 #[tokio::test]
 async fn publishes_beyond_the_inflight_bytes_are_overloaded() {
     let one = Bytes::from(json(event("big"), &"x".repeat(6000)).encode_to_vec());
-    let limit = u32::try_from(one.len()).unwrap() * 2;
+    let limit = u32::try_from(one.len()).unwrap() * 4;
+    // The share of one account fits two of these events.
     let node = Node::with(IngestLimits { inflight_bytes_max: limit, ..LIMITS }).await;
     let caller = node.caller("acme").await;
     let publishes = (0..10).map(|nth| {

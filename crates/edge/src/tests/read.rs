@@ -280,7 +280,7 @@ async fn open_reads_are_limited_per_account_and_per_node() {
     assert!(rejection.message().contains("the limit is 3 per account"), "{rejection}");
     let _others = open(&other, follow.clone()).await.expect("one account cannot use all read slots");
     let rejection = open(&other, follow.clone()).await.map(drop).unwrap_err();
-    assert!(rejection.message().contains("its limit of 5"), "{rejection}");
+    assert!(rejection.message().contains("its limit of 6"), "{rejection}");
     own.pop();
     let waiting = async {
         while open(&other, follow.clone()).await.is_err() {

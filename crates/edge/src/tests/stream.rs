@@ -123,7 +123,7 @@ async fn retryable_rejection_blocks_partition_until_resume() {
     assert_eq!(stream.outcomes().await, [Ok(0)]);
 
     let all = usize::try_from(LIMITS.inflight_bytes_max).unwrap();
-    let full = node.ingest.admit(all).unwrap();
+    let full = node.ingest.admit(caller.tenant, all).unwrap();
     stream.send(vec![event("b"), event("c")]).await;
     assert_eq!(stream.outcomes().await, [rejected("OVERLOADED"), rejected("ABORTED_BEHIND")]);
     drop(full);
@@ -280,5 +280,5 @@ async fn a_client_that_disconnects_leaves_no_task_and_no_permit() {
     .await
     .expect("the stream's tasks end");
     let all = usize::try_from(LIMITS.inflight_bytes_max).unwrap();
-    assert!(node.ingest.admit(all).is_ok(), "the stream's permits are released");
+    assert!(node.ingest.admit(caller.tenant, all).is_ok(), "the stream's permits are released");
 }

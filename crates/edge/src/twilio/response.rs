@@ -6,7 +6,7 @@ use fanfare_model::Timestamp;
 use http::{HeaderValue, StatusCode, header};
 use serde_json::{Value, json};
 
-use crate::problem::Problem;
+use crate::problem::{Problem, bounded};
 
 /// Twilio's code for an invalid request that has no more specific code.
 const INVALID_REQUEST: u32 = 20001;
@@ -61,7 +61,7 @@ pub(crate) struct TwilioError {
 
 impl TwilioError {
     pub(super) fn new(status: StatusCode, code: u32, message: impl Into<String>) -> Self {
-        Self { status, code, message: message.into(), retry_after: None }
+        Self { status, code, message: bounded(message), retry_after: None }
     }
 
     pub(super) fn invalid(message: impl Into<String>) -> Self {

@@ -10,7 +10,7 @@ use super::ReadRejection;
 pub struct ReadLimits {
     /// The limit for the whole node.
     pub reads_max: usize,
-    /// The limit per account. An account also cannot hold more permits than remain free for other accounts.
+    /// The limit per account. An account also never exceeds its fair share of `reads_max`.
     pub account_reads_max: usize,
 }
 

@@ -5,6 +5,8 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
+use fanfare_fairness::Ledger;
+use fanfare_model::AccountId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -19,7 +21,7 @@ const RATE_WEIGHT: u64 = 8;
 /// Tracks the bytes of appends that have been accepted but have not completed.
 pub(crate) struct Admission {
     budget: Arc<BudgetShare>,
-    queued_bytes: AtomicU64,
+    queued_bytes: Mutex<Ledger<AccountId>>,
     /// Moving average of the commit rate in bytes per millisecond, or 0 before the first commit.
     commit_rate: AtomicU64,
     last_commit: Mutex<Option<Instant>>,
@@ -28,6 +30,7 @@ pub(crate) struct Admission {
 /// A reservation of queue capacity, released on drop.
 pub(crate) struct AdmissionPermit {
     admission: Arc<Admission>,
+    account: AccountId,
     bytes: u64,
 }
 
@@ -39,27 +42,30 @@ pub(crate) struct Overloaded {
 
 impl Admission {
     pub(crate) fn new(budget: Arc<BudgetShare>) -> Self {
-        let (queued_bytes, commit_rate) = (AtomicU64::new(0), AtomicU64::new(0));
+        let (queued_bytes, commit_rate) = (Mutex::default(), AtomicU64::new(0));
         Self { budget, queued_bytes, commit_rate, last_commit: Mutex::new(None) }
     }
 
-    /// Reserves `bytes` if they fit in the budget. An empty queue admits any batch, even one that exceeds the budget.
-    pub(crate) fn admit(self: &Arc<Self>, bytes: u64) -> Result<AdmissionPermit, Overloaded> {
+    /// Reserves `bytes` if they fit in the account's share of the budget. An empty queue admits any batch, even one
+    /// that exceeds the budget.
+    pub(crate) fn admit(
+        self: &Arc<Self>,
+        account: AccountId,
+        bytes: u64,
+    ) -> Result<AdmissionPermit, Overloaded> {
         let bytes_max = self.budget.queue_bytes();
-        let fits = |queued: u64| {
-            let after = queued.saturating_add(bytes);
-            (queued == 0 || after <= bytes_max).then_some(after)
-        };
-        // Relaxed: the counter guards no other memory.
-        match self.queued_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits) {
-            Ok(_) => Ok(AdmissionPermit { admission: self.clone(), bytes }),
-            Err(_) => Err(self.overloaded()),
+        let mut queued = self.queued_bytes.lock();
+        if queued.total() > 0 && !queued.usage(account).fits(bytes, bytes_max) {
+            drop(queued);
+            return Err(self.overloaded());
         }
+        queued.add(account, bytes);
+        Ok(AdmissionPermit { admission: self.clone(), account, bytes })
     }
 
     /// Returns a rejection whose retry delay is the time needed to commit half the queue at the current rate.
     pub(crate) fn overloaded(&self) -> Overloaded {
-        let half = self.queued_bytes.load(Ordering::Relaxed) / 2;
+        let half = self.queued_bytes.lock().total() / 2;
         let wait_ms =
             half.checked_div(self.commit_rate.load(Ordering::Relaxed)).unwrap_or(RETRY_AFTER_MS_MAX);
         Overloaded { retry_after_ms: wait_ms.clamp(RETRY_AFTER_MS_MIN, RETRY_AFTER_MS_MAX) }
@@ -82,8 +88,7 @@ impl Admission {
 
 impl Drop for AdmissionPermit {
     fn drop(&mut self) {
-        let before = self.admission.queued_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-        debug_assert!(before >= self.bytes, "invariant violation: released more bytes than were reserved");
+        self.admission.queued_bytes.lock().remove(self.account, self.bytes);
     }
 }
 
@@ -94,38 +99,39 @@ mod tests {
     use super::*;
     use crate::budgets::{Budgets, MemoryLimits};
 
+    const ACCOUNT: AccountId = AccountId::from_bytes([1; 16]);
+
     fn admission(queue_bytes_max: u64) -> Arc<Admission> {
         let limits = MemoryLimits { dedup_bytes_max: 0, queue_bytes_max, read_cache_bytes_max: 0 };
         Arc::new(Admission::new(Arc::new(Budgets::new(limits, 1).share())))
     }
 
     #[test]
-    fn admits_bytes_up_to_the_limit_and_releases_them() {
+    fn family_that_fills_its_share_leaves_capacity_for_another() {
         let admission = admission(100);
-        let first = admission.admit(60).unwrap();
-        let second = admission.admit(40).unwrap();
-        assert!(admission.admit(1).is_err());
-        drop(first);
-        let third = admission.admit(60).unwrap();
-        assert!(admission.admit(1).is_err());
-        drop((second, third));
-        assert_eq!(admission.queued_bytes.load(Ordering::Relaxed), 0);
+        let admitted = (0..100).filter_map(|number| admission.admit(ACCOUNT.in_family([number; 16]), 5).ok());
+        let permits = Vec::from_iter(admitted);
+        assert_eq!(permits.len(), 15);
+        let other = AccountId::from_bytes([2; 16]);
+        assert!(admission.admit(other, 25).is_ok() && admission.admit(other, 26).is_err());
+        drop(permits);
+        assert_eq!(admission.queued_bytes.lock().total(), 0);
     }
 
     #[test]
     fn batch_larger_than_the_limit_is_admitted_alone() {
         let admission = admission(100);
-        let large = admission.admit(1_000).unwrap();
-        assert!(admission.admit(1).is_err());
+        let large = admission.admit(ACCOUNT, 1_000).unwrap();
+        assert!(admission.admit(ACCOUNT, 1).is_err());
         drop(large);
-        let _small = admission.admit(1).unwrap();
-        assert!(admission.admit(1_000).is_err());
+        let _small = admission.admit(ACCOUNT, 1).unwrap();
+        assert!(admission.admit(ACCOUNT, 1_000).is_err());
     }
 
     #[test]
     fn retry_delay_follows_commit_rate_within_bounds() {
         let admission = admission(1_000_000);
-        let _waiting = admission.admit(1_000_000).unwrap();
+        let _waiting = admission.admit(ACCOUNT, 1_000_000).unwrap();
         assert_eq!(admission.overloaded(), Overloaded { retry_after_ms: 1_000 });
         let mut now = Instant::now();
         for _ in 0..50 {

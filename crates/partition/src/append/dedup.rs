@@ -19,6 +19,7 @@ mod retained_ids;
 
 use std::collections::{HashMap, VecDeque};
 
+use fanfare_fairness::Ledger;
 use fanfare_model::{AccountId, EventIdHash, Offset, Timestamp};
 
 pub(crate) use self::{hash_seed::HashSeed, inflight_ids::InflightIds};
@@ -72,6 +73,8 @@ pub(crate) struct DedupWindow {
     account_numbers: HashMap<AccountId, u32>,
     /// Indexed by account number.
     accounts: Vec<Option<AccountInWindow>>,
+    /// One unit for each account in the window.
+    members: Ledger<AccountId>,
     free_numbers: Vec<u32>,
     sections: VecDeque<Section>,
     bytes: u64,
@@ -133,6 +136,7 @@ impl DedupWindow {
             hashes: Vec::new(),
             account_numbers: HashMap::new(),
             accounts: Vec::new(),
+            members: Ledger::default(),
             free_numbers: Vec::new(),
             sections: VecDeque::new(),
             bytes: 0,
@@ -252,12 +256,14 @@ impl DedupWindow {
         }
     }
 
-    /// Returns true if the account holds less than half the average number of ids, and `count` more can be retained.
+    /// Returns true if the account holds less than half of an equal share of the ids, and `count` more can be retained.
+    /// Shares are equal among families, and then among the accounts of a family.
     fn is_to_retain(&self, account: u32, count: u32, bytes_max: u64) -> bool {
-        let accounts = self.account_numbers.len() as u64;
+        let siblings = self.members.usage(self.account_of(account)).family;
+        let divisor = self.members.families().len() as u64 * siblings;
         let own = self.accounts[account as usize].as_ref().map_or(0, |account| account.identities);
-        own.saturating_mul(2 * accounts) < self.identities.len()
-            && self.retained.has_capacity(self.account_of(account), count, accounts, bytes_max)
+        own.saturating_mul(2 * divisor) < self.identities.len()
+            && self.retained.has_capacity(self.account_of(account), count, divisor, bytes_max)
     }
 
     fn account_of(&self, number: u32) -> AccountId {
@@ -282,6 +288,7 @@ impl DedupWindow {
         let identities = u64::from(count);
         self.accounts[number as usize] = Some(AccountInWindow { account, sections: 1, identities });
         self.account_numbers.insert(account, number);
+        self.members.add(account, 1);
         number
     }
 
@@ -293,6 +300,7 @@ impl DedupWindow {
         in_window.identities -= u64::from(count);
         if in_window.sections == 0 {
             self.account_numbers.remove(&in_window.account);
+            self.members.remove(in_window.account, 1);
             *slot = None;
             self.free_numbers.push(number);
         }

@@ -102,7 +102,7 @@ impl AppendQueue {
 
     fn admit(&self, batch: &RecordBatch) -> Result<AdmissionPermit, AppendError> {
         assert!(!batch.is_empty(), "a batch holds at least one event");
-        let admitted = self.admission.admit(EntryBuilder::cost(batch) as u64);
+        let admitted = self.admission.admit(batch.account, EntryBuilder::cost(batch) as u64);
         admitted.map_err(|error| self.overloaded(error.retry_after_ms))
     }
 

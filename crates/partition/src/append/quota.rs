@@ -1,48 +1,74 @@
-//! Per-account and per-partition limits on retained bytes, which stop one account from crowding out the others.
+//! Limits on retained bytes, which stop one tenant from crowding out the others.
 //!
 //! The state machine counts retained bytes ([`crate::state::usage`]). The leader's writer rejects an append if retained
-//! and in-flight bytes together would exceed a limit.
+//! and in-flight bytes together would exceed a limit. Bytes count towards their family until they are trimmed, even if
+//! their account has been deleted.
 
 use std::{
-    collections::BTreeMap,
+    cell::LazyCell,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
+use fanfare_fairness::Ledger;
 use fanfare_model::AccountId;
 
 use crate::AppendLimits;
 
+/// While a family exceeds its share, all but its largest account can together use `1 / SIBLINGS_DIVISOR` of the share.
+const SIBLINGS_DIVISOR: u64 = 8;
+/// The number of accounts that are searched for the largest one in a family. A tenant can leave any number of deleted
+/// accounts in the log.
+const FAMILY_SEARCH_MAX: usize = 1024;
+
 /// A limit on retained bytes. Counts event headers and bodies, but not the log's own overhead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quota {
-    /// Hard limits for each account and for the whole stream.
+    /// Hard limits for each account and for the whole stream. The stream's capacity is shared fairly.
     Limit { account_bytes_max: u64, stream_bytes_max: u64 },
-    /// A per-account limit that applies while other accounts' events prevent the log from being trimmed. See
+    /// A limit for each family that applies while other accounts' events prevent the log from being trimmed. See
     /// [`crate::Partition::decide_trim`].
-    Share { account_bytes_max: u64 },
+    Share { family_bytes_max: u64 },
 }
 
-/// A stream's quota, and the limits that operators have set for individual accounts.
+/// A stream's quota, and the limits that operators have set for individual accounts and families.
 pub(crate) struct Quotas {
     pub(crate) of_stream: Quota,
     pub(crate) credit: Arc<GrowthCredit>,
     pub(crate) of_accounts: Option<AppendLimits>,
+    /// If set, the accounts of operators are subject only to the stream's limit in a [`Quota::Limit`], and one
+    /// account's worth of the stream is reserved for them.
+    pub(crate) operators: Option<AppendLimits>,
 }
 
 impl Quotas {
-    /// Returns the quotas that currently apply to the account. Calls `usage` only if the growth credit is exhausted.
-    pub(crate) fn of(
-        &self,
-        account: AccountId,
-        usage: impl FnOnce() -> Usage,
-    ) -> impl Iterator<Item = Quota> {
-        let is_free = matches!(self.of_stream, Quota::Share { .. }) && !self.credit.holds_to_share(usage);
-        let own = self.of_accounts.as_ref().and_then(|limits| limits.of(account).retained_bytes_max);
-        let own = own.map(|account_bytes_max| Quota::Limit { account_bytes_max, stream_bytes_max: u64::MAX });
-        own.into_iter().chain((!is_free).then_some(self.of_stream))
+    /// Returns true if the account can append `bytes`. Calls `usage` only if a limit currently applies.
+    pub(crate) fn allow(&self, account: AccountId, bytes: u64, usage: impl FnOnce() -> Usage) -> bool {
+        let usage = LazyCell::new(usage);
+        let fits = |held: u64, bytes_max: u64| held.saturating_add(bytes) <= bytes_max;
+        let is_within_limits = self.of_accounts.as_ref().is_none_or(|limits| {
+            limits.of(account).retained_bytes_max.is_none_or(|max| fits(usage.bytes.account, max))
+                && limits
+                    .of_family(account)
+                    .retained_bytes_max
+                    .is_none_or(|max| fits(usage.bytes.family, max))
+        });
+        let is_within_quota = match (self.of_stream, &self.operators) {
+            (Quota::Share { family_bytes_max }, _) => {
+                !self.credit.holds_to_share(|| *usage) || usage.is_within_share(bytes, family_bytes_max)
+            }
+            (Quota::Limit { stream_bytes_max, .. }, Some(operators)) if operators.is_operator(account) => {
+                fits(usage.bytes.total, stream_bytes_max)
+            }
+            (Quota::Limit { account_bytes_max, stream_bytes_max }, operators) => {
+                let reserved_bytes = if operators.is_some() { account_bytes_max } else { 0 };
+                fits(usage.bytes.account, account_bytes_max)
+                    && usage.bytes.fits(bytes, stream_bytes_max.saturating_sub(reserved_bytes))
+            }
+        };
+        is_within_limits && is_within_quota
     }
 }
 
@@ -79,66 +105,109 @@ impl GrowthCredit {
     fn holds_to_share(&self, usage: impl FnOnce() -> Usage) -> bool {
         let is_spent = self.granted_bytes.load(Ordering::SeqCst) < self.spent_bytes.load(Ordering::SeqCst);
         self.is_trim_held_back.load(Ordering::SeqCst)
-            || is_spent.then(usage).is_some_and(|usage| usage.account_bytes < usage.stream_bytes)
+            || is_spent.then(usage).is_some_and(|usage| usage.bytes.account < usage.bytes.total)
     }
 }
 
-/// Retained bytes as of one applied entry.
+/// Bytes by account and by family.
+pub(crate) type AccountBytes = Ledger<AccountId>;
+
+/// Retained bytes as of one applied entry, as seen by one account.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
-    pub(crate) account_bytes: u64,
-    pub(crate) stream_bytes: u64,
+    pub(crate) bytes: fanfare_fairness::Usage,
+    /// The bytes of the largest other account in the family.
+    largest_sibling_bytes: u64,
 }
 
-/// Bytes by account, and their sum.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct AccountBytes {
-    by_account: BTreeMap<AccountId, u64>,
-    total: u64,
+impl Usage {
+    pub(crate) fn of(retained: &AccountBytes, account: AccountId) -> Self {
+        let siblings =
+            retained.family_of(account).take(FAMILY_SEARCH_MAX).filter(|(other, _)| *other != account);
+        let largest_sibling_bytes = siblings.map(|(_, bytes)| bytes).max().unwrap_or(0);
+        Self { bytes: retained.usage(account), largest_sibling_bytes }
+    }
+
+    /// Adds bytes that are in flight.
+    pub(crate) fn plus(self, inflight: fanfare_fairness::Usage) -> Self {
+        Self { bytes: self.bytes + inflight, ..self }
+    }
+
+    /// Returns true if the account would be within its share of the log with `bytes` more.
+    ///
+    /// Unlike other resources, the log may already be full of one account's events when the share starts to apply. The
+    /// other accounts of that family therefore get an allowance in addition to the share.
+    pub(crate) fn is_within_share(self, bytes: u64, family_bytes_max: u64) -> bool {
+        let family_bytes = self.bytes.family.saturating_add(bytes);
+        family_bytes <= family_bytes_max
+            || family_bytes - self.largest_sibling_bytes <= family_bytes_max / SIBLINGS_DIVISOR
+    }
 }
 
-impl AccountBytes {
-    pub(crate) fn usage(&self, account: AccountId) -> Usage {
-        let account_bytes = self.by_account.get(&account).copied().unwrap_or(0);
-        Usage { account_bytes, stream_bytes: self.total }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::AppendLimit;
+
+    fn account(family: u8, number: u8) -> AccountId {
+        AccountId::from_bytes([family; 16]).in_family([number; 16])
     }
 
-    /// Returns true if the account can add `bytes` within `quota`, counting both `self` (in flight) and `applied`.
-    pub(crate) fn fits(&self, quota: Quota, applied: Usage, account: AccountId, bytes: u64) -> bool {
-        let inflight = self.usage(account);
-        let account_bytes =
-            applied.account_bytes.saturating_add(inflight.account_bytes).saturating_add(bytes);
-        let stream_bytes = applied.stream_bytes.saturating_add(inflight.stream_bytes).saturating_add(bytes);
-        match quota {
-            Quota::Limit { account_bytes_max, stream_bytes_max } => {
-                account_bytes <= account_bytes_max && stream_bytes <= stream_bytes_max
-            }
-            Quota::Share { account_bytes_max } => account_bytes <= account_bytes_max,
-        }
+    fn quotas(of_stream: Quota) -> Quotas {
+        Quotas { of_stream, credit: Arc::default(), of_accounts: None, operators: None }
     }
 
-    pub(crate) fn total(&self) -> u64 {
-        self.total
+    /// Appends single bytes until the quotas reject one, and returns their number.
+    fn fill(quotas: &Quotas, retained: &mut AccountBytes, account: AccountId) -> usize {
+        let append =
+            || quotas.allow(account, 1, || Usage::of(retained, account)).then(|| retained.add(account, 1));
+        std::iter::from_fn(append).take(10_000).count()
     }
 
-    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (AccountId, u64)> {
-        self.by_account.iter().map(|(&account, &bytes)| (account, bytes))
+    fn fill_family(quotas: &Quotas, retained: &mut AccountBytes, family: u8) -> usize {
+        (0..100).map(|number| fill(quotas, retained, account(family, number))).sum()
     }
 
-    pub(crate) fn add(&mut self, account: AccountId, bytes: u64) {
-        let held = self.by_account.entry(account).or_default();
-        *held = held.saturating_add(bytes);
-        self.total = self.total.saturating_add(bytes);
+    #[test]
+    fn subaccounts_cannot_fill_a_stream() {
+        let quotas = quotas(Quota::Limit { account_bytes_max: 100, stream_bytes_max: 1_600 });
+        let retained = &mut AccountBytes::default();
+        assert_eq!(fill_family(&quotas, retained, 1), 1_200);
+        assert_eq!(fill(&quotas, retained, account(2, 0)), 100);
     }
 
-    /// Subtracts `bytes` from the account, saturating at zero.
-    pub(crate) fn remove(&mut self, account: AccountId, bytes: u64) {
-        let Some(account_bytes) = self.by_account.get_mut(&account) else { return };
-        let removed = bytes.min(*account_bytes);
-        *account_bytes -= removed;
-        self.total -= removed;
-        if *account_bytes == 0 {
-            self.by_account.remove(&account);
-        }
+    #[test]
+    fn operators_have_space_when_tenants_have_filled_the_stream() {
+        let operator = account(0, 1);
+        let limits = AppendLimits::new(|_| AppendLimit::default()).with_operators(move |id| id == operator);
+        let quota = Quota::Limit { account_bytes_max: 100, stream_bytes_max: 1_600 };
+        let (quotas, retained) =
+            (Quotas { operators: Some(limits), ..quotas(quota) }, &mut AccountBytes::default());
+        assert_eq!((1..=20).map(|family| fill_family(&quotas, retained, family)).sum::<usize>(), 1_500);
+        assert_eq!(fill(&quotas, retained, operator), 100);
+    }
+
+    #[test]
+    fn share_of_the_log_applies_to_the_family_but_spares_its_small_accounts() {
+        let (quotas, retained) =
+            (quotas(Quota::Share { family_bytes_max: 800 }), &mut AccountBytes::default());
+        quotas.credit.grant(0, true);
+        assert_eq!(fill(&quotas, retained, account(1, 200)), 800);
+        retained.add(account(1, 200), 500);
+        assert_eq!(fill(&quotas, retained, account(1, 201)), 100);
+        assert_eq!(fill_family(&quotas, retained, 1), 0, "more subaccounts get no more space");
+        let is_protected = |id| Usage::of(retained, id).is_within_share(0, 800);
+        assert!(is_protected(account(1, 201)) && !is_protected(account(1, 200)));
+        assert_eq!(fill(&quotas, retained, account(2, 0)), 800);
+    }
+
+    #[test]
+    fn family_limit_counts_every_account_that_has_bytes_in_the_log() {
+        let limit =
+            |bytes| move |_| AppendLimit { retained_bytes_max: Some(bytes), ..AppendLimit::default() };
+        let of_accounts = Some(AppendLimits::new(limit(100)).with_families(limit(250)));
+        let quotas = Quotas { of_accounts, ..quotas(Quota::Share { family_bytes_max: u64::MAX }) };
+        let retained = &mut AccountBytes::default();
+        assert_eq!([1, 2, 3, 4].map(|number| fill(&quotas, retained, account(1, number))), [100, 100, 50, 0]);
     }
 }

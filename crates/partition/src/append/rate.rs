@@ -1,4 +1,4 @@
-//! Per-account rate limits on appends.
+//! Rate limits on the appends of accounts and families.
 //!
 //! The partition leader enforces them. It receives all of an account's events, so the limit is cluster-wide, whichever
 //! nodes the events are published through.
@@ -14,7 +14,7 @@ const BURST: Duration = Duration::from_secs(1);
 /// Once this many accounts are tracked, adding another removes those that have no debt.
 const ACCOUNTS_KEPT: usize = 1024;
 
-/// An account's append limits. `None` means unlimited.
+/// The append limits of an account or a family in one partition. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppendLimit {
     /// Events per second.
@@ -25,26 +25,63 @@ pub struct AppendLimit {
     pub retained_bytes_max: Option<u64>,
 }
 
+type Lookup<T> = Arc<dyn Fn(AccountId) -> T + Send + Sync>;
+
 /// Looks up an account's current limits. Cheap to clone.
 #[derive(Clone)]
-pub struct AppendLimits(Arc<dyn Fn(AccountId) -> AppendLimit + Send + Sync>);
+pub struct AppendLimits {
+    of_account: Lookup<AppendLimit>,
+    of_family: Lookup<AppendLimit>,
+    is_operator: Lookup<bool>,
+}
 
 /// Enforces the rate limits of the accounts in one partition.
 pub(crate) struct AppendRateLimiter {
     /// `None` disables rate limiting.
     rates: Option<AppendLimits>,
     started: Instant,
-    /// The time, relative to `started`, at which each account will have paid off everything it has appended.
-    paid_at: Mutex<HashMap<AccountId, Duration>>,
+    /// The time, relative to `started`, at which each payer will have paid off everything it has appended.
+    paid_at: Mutex<HashMap<Payer, Duration>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Payer {
+    Account(AccountId),
+    Family(AccountId),
 }
 
 impl AppendLimits {
-    pub fn new(rate_of: impl Fn(AccountId) -> AppendLimit + Send + Sync + 'static) -> Self {
-        Self(Arc::new(rate_of))
+    /// Creates limits for individual accounts only.
+    pub fn new(of_account: impl Fn(AccountId) -> AppendLimit + Send + Sync + 'static) -> Self {
+        Self {
+            of_account: Arc::new(of_account),
+            of_family: Arc::new(|_| AppendLimit::default()),
+            is_operator: Arc::new(|_| false),
+        }
+    }
+
+    /// Adds limits on the totals of an account's family.
+    #[must_use]
+    pub fn with_families(self, of_family: impl Fn(AccountId) -> AppendLimit + Send + Sync + 'static) -> Self {
+        Self { of_family: Arc::new(of_family), ..self }
+    }
+
+    /// Identifies the accounts of operators, which have reserved space in the audit log.
+    #[must_use]
+    pub fn with_operators(self, is_operator: impl Fn(AccountId) -> bool + Send + Sync + 'static) -> Self {
+        Self { is_operator: Arc::new(is_operator), ..self }
     }
 
     pub(crate) fn of(&self, account: AccountId) -> AppendLimit {
-        self.0(account)
+        (self.of_account)(account)
+    }
+
+    pub(crate) fn of_family(&self, account: AccountId) -> AppendLimit {
+        (self.of_family)(account)
+    }
+
+    pub(crate) fn is_operator(&self, account: AccountId) -> bool {
+        (self.is_operator)(account)
     }
 }
 
@@ -70,25 +107,33 @@ impl AppendRateLimiter {
         Self { rates, started: Instant::now(), paid_at: Mutex::default() }
     }
 
-    /// Charges an append to the account, or returns how long the account must wait.
+    /// Charges an append to the account and its family, or returns how long the account must wait.
     ///
     /// An append that exceeds the burst size is still admitted, and delays the account's later appends.
     pub(crate) fn admit(&self, account: AccountId, events: usize, bytes: usize) -> Result<(), Duration> {
-        let rate = self.rates.as_ref().map(|rates| rates.of(account)).unwrap_or_default();
-        if rate.events_max.or(rate.bytes_max).is_none() {
+        let Some(rates) = &self.rates else { return Ok(()) };
+        let payers = [
+            (Payer::Account(account), rates.of(account)),
+            (Payer::Family(account.family()), rates.of_family(account)),
+        ];
+        let limited = || payers.iter().filter(|(_, rate)| rate.events_max.or(rate.bytes_max).is_some());
+        if limited().next().is_none() {
             return Ok(());
         }
         let now = self.started.elapsed();
         let mut paid_at = self.paid_at.lock();
-        if paid_at.len() >= ACCOUNTS_KEPT && !paid_at.contains_key(&account) {
-            paid_at.retain(|_, at| *at > now);
-        }
-        let paid = paid_at.entry(account).or_default();
+        let paid = limited().filter_map(|(payer, _)| paid_at.get(payer).copied()).max().unwrap_or_default();
         let early = paid.saturating_sub(now + BURST);
         if !early.is_zero() {
             return Err(early);
         }
-        *paid = (*paid).max(now) + rate.time_of(events, bytes);
+        for (payer, rate) in limited() {
+            if paid_at.len() >= ACCOUNTS_KEPT && !paid_at.contains_key(payer) {
+                paid_at.retain(|_, at| *at > now);
+            }
+            let paid = paid_at.entry(*payer).or_default();
+            *paid = (*paid).max(now) + rate.time_of(events, bytes);
+        }
         Ok(())
     }
 }
@@ -134,5 +179,16 @@ mod tests {
         assert_eq!(wait, Duration::from_secs(9));
         tokio::time::advance(wait).await;
         limiter.admit(account, 1, 1).unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn accounts_of_a_family_share_its_rate() {
+        let rate = |events| move |_| AppendLimit { events_max: Some(events), ..AppendLimit::default() };
+        let limiter = AppendRateLimiter::new(Some(AppendLimits::new(rate(10)).with_families(rate(20))));
+        let burst = |family, number| {
+            let account = AccountId::from_bytes([family; 16]).in_family([number; 16]);
+            (0..100).filter(|_| limiter.admit(account, 1, 1).is_ok()).count()
+        };
+        assert_eq!([burst(1, 1), burst(1, 2), burst(1, 3), burst(2, 1)], [11, 10, 0, 11]);
     }
 }

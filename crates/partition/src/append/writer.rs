@@ -280,12 +280,12 @@ impl Writer {
     fn reserve_quota(&mut self, batch: &RecordBatch) -> Result<(), AppendError> {
         let Some(quotas) = &self.parts.quotas else { return Ok(()) };
         let (account, bytes) = (batch.account, usage::bytes_of(batch.len(), batch.size_bytes()));
-        let fits = |quota| {
-            let applied =
+        let usage = || {
+            let (applied, high_watermark) =
                 self.parts.group.read(|machine| (machine.usage(account), machine.positions().high_watermark));
-            self.unapplied_usage(applied.1).fits(quota, applied.0, account, bytes)
+            applied.plus(self.unapplied_usage(high_watermark).usage(account))
         };
-        if quotas.of(account, || self.parts.group.read(|machine| machine.usage(account))).all(fits) {
+        if quotas.allow(account, bytes, usage) {
             quotas.credit.spend(bytes);
             self.inflight_usage.add(account, bytes);
             return Ok(());

@@ -138,6 +138,7 @@ impl Partition {
                 of_stream,
                 credit: credit.clone(),
                 of_accounts: limits.clone(),
+                operators: budgets.append_limits().filter(|_| id.stream == Stream::Audit),
             }),
             entry_bytes_max: options.entry_bytes_max as usize,
             disk_reserve_bytes: disk_reserve_bytes(options.segment_bytes),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use fanfare_codec::{Reader, Writer};
+use fanfare_fairness::Ledger;
 use fanfare_model::{AccountId, SubscriptionId, Timestamp};
 
 use crate::{
@@ -15,7 +16,8 @@ use crate::{
 const AGE_MAX_MS: u64 = 8 * 24 * 3_600_000;
 /// Maximum number of subscriptions per account. The oldest is evicted first.
 const PER_ACCOUNT_MAX: usize = 200;
-/// Maximum number of subscriptions in total. At the limit, the account with the most has its oldest evicted.
+/// Maximum number of subscriptions in total. At the limit, the largest account of the largest family has its oldest
+/// evicted.
 const DETACHED_MAX: usize = 4_000;
 
 /// Eviction depends only on entry timestamps and counts, so all replicas evict the same counters.
@@ -36,24 +38,30 @@ pub(super) struct DetachedSubscription {
 
 impl DetachedSubscriptions {
     pub(super) fn insert(&mut self, account: AccountId, new: DetachedSubscription) {
-        let mut total = 0;
-        self.accounts.retain(|_, kept| {
+        let mut counts = Ledger::default();
+        self.accounts.retain(|owner, kept| {
             while kept.front().is_some_and(|oldest| new.time.millis_since(oldest.time) > AGE_MAX_MS) {
                 kept.pop_front();
             }
-            total += kept.len();
+            counts.add(*owner, kept.len() as u64);
             !kept.is_empty()
         });
-        if total == DETACHED_MAX
-            && let Some(most) = self.accounts.values_mut().max_by_key(|kept| kept.len())
+        let evicted = if counts.usage(account).account >= PER_ACCOUNT_MAX as u64 {
+            Some(account)
+        } else if counts.total() >= DETACHED_MAX as u64 {
+            largest(counts.families()).and_then(|family| largest(counts.family_of(family)))
+        } else {
+            None
+        };
+        if let Some(evicted) = evicted
+            && let Some(kept) = self.accounts.get_mut(&evicted)
         {
-            most.pop_front();
-        }
-        let kept = self.accounts.entry(account).or_default();
-        if kept.len() == PER_ACCOUNT_MAX {
             kept.pop_front();
+            if kept.is_empty() {
+                self.accounts.remove(&evicted);
+            }
         }
-        kept.push_back(new);
+        self.accounts.entry(account).or_default().push_back(new);
     }
 
     /// Removes and returns a subscription's counters so that it can be reattached. Fails if `epoch` is lower than the
@@ -92,6 +100,10 @@ impl DetachedSubscriptions {
     pub(super) fn of_account(&self, account: AccountId) -> impl Iterator<Item = SubscriptionId> {
         self.accounts.get(&account).into_iter().flatten().map(|detached| detached.subscription)
     }
+}
+
+fn largest(counts: impl Iterator<Item = (AccountId, u64)>) -> Option<AccountId> {
+    counts.max_by_key(|(_, count)| *count).map(|(owner, _)| owner)
 }
 
 /// Encoding and decoding. See [`super::checkpoint`] for the format.
@@ -163,6 +175,24 @@ mod tests {
         }
         assert_eq!(all.accounts.values().map(VecDeque::len).sum::<usize>(), DETACHED_MAX);
         assert_eq!(kept(&all, 0), [detached(0, 1).subscription]);
+    }
+
+    #[test]
+    fn account_at_its_limit_evicts_only_its_own_counters() {
+        let mut all = DetachedSubscriptions::default();
+        for owner in 0..DETACHED_MAX / PER_ACCOUNT_MAX {
+            (0..PER_ACCOUNT_MAX).for_each(|number| all.insert(account(owner), detached(number, 1)));
+        }
+        all.insert(account(0), detached(PER_ACCOUNT_MAX, 1));
+        assert!(all.accounts.values().all(|kept| kept.len() == PER_ACCOUNT_MAX));
+    }
+
+    #[test]
+    fn many_subaccounts_do_not_evict_another_familys_counters() {
+        let (mut all, other) = (DetachedSubscriptions::default(), AccountId::from_bytes([9; 16]));
+        (0..100).for_each(|number| all.insert(other, detached(number, 1)));
+        (0..DETACHED_MAX + 100).for_each(|number| all.insert(account(number % 100), detached(number, 1)));
+        assert_eq!(all.of_account(other).count(), 100);
     }
 
     #[test]

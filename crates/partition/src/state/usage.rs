@@ -56,7 +56,7 @@ impl RetainedBytes {
     }
 
     pub(super) fn usage(&self, account: AccountId) -> Usage {
-        self.sum.usage(account)
+        Usage::of(&self.sum, account)
     }
 
     /// Adds the events of an entry that ends at `end`.
@@ -79,7 +79,7 @@ impl RetainedBytes {
         while self.buckets.front().is_some_and(|bucket| bucket.end <= log_start)
             && let Some(bucket) = self.buckets.pop_front()
         {
-            for (account, bytes) in bucket.bytes.iter() {
+            for (account, bytes) in bucket.bytes.owners() {
                 self.sum.remove(account, bytes);
             }
         }
@@ -89,7 +89,7 @@ impl RetainedBytes {
     pub(super) fn encode(&self, out: &mut Writer) {
         out.count(self.buckets.len());
         for bucket in &self.buckets {
-            let accounts = bucket.bytes.iter();
+            let accounts = bucket.bytes.owners();
             out.u64(bucket.end.0).count(accounts.len());
             for (account, bytes) in accounts {
                 out.bytes(account.as_bytes()).u64(bytes);

@@ -77,7 +77,7 @@ impl Config {
                 retention_ms: storage.retention.as_millis(),
                 retention_bytes: storage.retention_bytes.0,
                 quota: Some(Quota::Share {
-                    account_bytes_max: percent(storage.retention_bytes.0, limits.retained_percent),
+                    family_bytes_max: percent(storage.retention_bytes.0, limits.retained_percent),
                 }),
             },
             StreamRow {
@@ -137,7 +137,7 @@ mod tests {
         assert_eq!(events.partition.retention_ms, 4 * 3_600_000);
         assert_eq!(dead_letters.partition.retention_ms, 7 * 86_400_000);
         let share = (16 << 30) / 100 * 50;
-        assert_eq!(events.partition.quota, Some(Quota::Share { account_bytes_max: share }));
+        assert_eq!(events.partition.quota, Some(Quota::Share { family_bytes_max: share }));
         let quota = Quota::Limit { account_bytes_max: 1 << 30, stream_bytes_max: 4 << 30 };
         assert_eq!(dead_letters.partition.quota, Some(quota));
     }

@@ -33,7 +33,7 @@ const LOOKUPS_MAX: usize = 32;
 pub struct ConnectionLimits {
     /// The limit for all accounts combined.
     pub connections_max: usize,
-    /// The limit for one account. An account also never holds more connections than remain free for others.
+    /// The limit for one account. An account also never exceeds its fair share.
     pub account_connections_max: usize,
 }
 
@@ -50,7 +50,8 @@ pub(crate) struct EgressBudget {
     /// The number of open connections at which sinks start waiting for their existing connections instead of opening
     /// more.
     scarce_from: usize,
-    /// The number of open connections at which each new connection makes a sink close its idle ones.
+    /// The number of open connections at which each new connection makes a sink close its idle ones. It is the
+    /// share of a family that is alone, so that idle connections never keep a family at its limit.
     evict_from: usize,
     evictions: Arc<Notify>,
     lookups: FairLimiter<AccountId>,
@@ -64,8 +65,8 @@ impl EgressBudget {
         Self {
             environment,
             connections: FairLimiter::new(limits.connections_max, limits.account_connections_max),
-            scarce_from: limits.connections_max - limits.connections_max / 4,
-            evict_from: limits.connections_max - limits.connections_max / 8,
+            scarce_from: limits.connections_max - limits.connections_max * 3 / 8,
+            evict_from: limits.connections_max - limits.connections_max.div_ceil(4),
             evictions: Arc::default(),
             lookups: FairLimiter::new(LOOKUPS_MAX, LOOKUPS_MAX),
             wait_max: CONNECTION_WAIT_MAX,
@@ -129,7 +130,7 @@ impl AccountBudget {
         self.budget.connections.used() >= self.budget.scarce_from
     }
 
-    /// Returns true if one of the account's requests is waiting for a connection.
+    /// Returns true if a request is waiting for a permit that this account could release.
     pub(crate) fn is_awaited(&self) -> bool {
         self.budget.connections.is_awaited(self.account)
     }
@@ -192,7 +193,7 @@ mod tests {
         let budget = EgressBudget::new(ConnectionLimits::default(), Environment::system());
         let hanging: Vec<_> =
             std::iter::from_fn(|| budget.lookups.try_acquire(fixture::ACCOUNT, 1)).collect();
-        assert_eq!(hanging.len(), LOOKUPS_MAX / 2);
+        assert_eq!(hanging.len(), 21);
         let other = AccountId::from_bytes([9; 16]);
         budget.of(other).look_up("localhost", 80).await.expect("another account is not delayed");
     }

@@ -160,7 +160,7 @@ async fn limit_is_enforced_for_concurrent_requests() {
     let node = Node::new().await;
     let tenant = node.tenant().await;
     let limits = OwnLimits { sinks_max: Some(2), ..OwnLimits::default() };
-    let own = ClusterChange::OwnLimits { account: tenant.account(), limits };
+    let own = ClusterChange::OwnLimits { account: tenant.account(), limits, family: OwnLimits::default() };
     node.catalog.change_cluster(own).await.unwrap();
     let create = || node.catalog.create_sink(tenant, new_sink("", webhook("")));
     let results = tokio::join!(create(), create(), create(), create());

@@ -38,7 +38,13 @@ fn deleting_an_account_removes_its_keys_and_limits() {
         Change::CreateKey { account: ACCOUNT, key: KeyRecord { role: Role::Operator, ..key_record(4) } };
     replica.apply(other).unwrap();
     let limits = OwnLimits { sinks_max: Some(1), ..OwnLimits::default() };
-    replica.apply(Change::Cluster(ClusterChange::OwnLimits { account: id(1), limits })).unwrap();
+    replica
+        .apply(Change::Cluster(ClusterChange::OwnLimits {
+            account: id(1),
+            limits,
+            family: OwnLimits::default(),
+        }))
+        .unwrap();
 
     let delete = |account| Change::DeleteAccount { account };
     let rejected = |replica: &mut Replica, account| match replica.apply(delete(account)).unwrap_err() {
@@ -59,4 +65,62 @@ fn deleting_an_account_removes_its_keys_and_limits() {
         ChangeError::NotFound { kind: ObjectKind::Account, name: id(1).to_string() }
     );
     replica.apply(subaccount(1, ACCOUNT)).unwrap();
+}
+
+/// Creates a subaccount whose ID is in the family of [`ACCOUNT`].
+fn add_to_family(replica: &mut Replica, number: u8) -> Arc<Account> {
+    let new = account(ACCOUNT.in_family([number; 16]), &format!("subaccount {number}"));
+    replica
+        .apply(Change::CreateAccount(NewAccount { parent: Some(ACCOUNT), ..new }))
+        .unwrap()
+        .account()
+        .unwrap()
+}
+
+fn limit_family(replica: &mut Replica, family: OwnLimits) {
+    let change = ClusterChange::OwnLimits { account: ACCOUNT, limits: OwnLimits::default(), family };
+    replica.apply(Change::Cluster(change)).unwrap();
+}
+
+#[test]
+fn family_limit_counts_the_objects_of_all_its_accounts() {
+    let mut replica = Replica::populated();
+    limit_family(&mut replica, OwnLimits { event_types_max: Some(3), ..OwnLimits::default() });
+    replica.apply(Change::CreateAccount(account(id(0xB), "other"))).unwrap();
+    let [first, second] = [1, 2].map(|number| add_to_family(&mut replica, number).id);
+    let mut create = |account| {
+        let event_type = new_type("new", None, EventTypeStatus::Available);
+        replica.apply(Change::CreateEventType { account, event_type }).map(drop)
+    };
+    assert_eq!((create(id(0xB)), create(first)), (Ok(()), Ok(())));
+    let rejection = Err(ChangeError::FamilyLimit { kind: ObjectKind::EventType, limit: 3 });
+    assert_eq!((create(second), create(ACCOUNT)), (rejection.clone(), rejection));
+    assert_eq!(State::decode(&replica.state.encode()).unwrap(), replica.state);
+}
+
+#[test]
+fn schema_documents_of_a_family_are_limited_by_default() {
+    let mut replica = Replica::new();
+    replica.apply(Change::CreateAccount(account(ACCOUNT, "acme"))).unwrap();
+    let limits = AccountLimits { schema_documents_bytes_max: 2, ..AccountLimits::default() };
+    replica.apply(Change::SetLimits(limits)).unwrap();
+    let created = (1..=10).filter(|number| {
+        let (account, id) = (add_to_family(&mut replica, *number).id, "Order".to_owned());
+        let (description, document, compatibility) =
+            (String::new(), "{}".to_owned(), Compatibility::default());
+        replica.apply(Change::CreateSchema { account, id, description, document, compatibility }).is_ok()
+    });
+    assert_eq!(created.count(), 4);
+}
+
+#[test]
+fn family_with_publishing_limits_stays_on_its_partitions() {
+    let mut replica = Replica::populated();
+    let earlier = add_to_family(&mut replica, 1);
+    assert_ne!(earlier.shard, replica.account().account.shard);
+    limit_family(&mut replica, OwnLimits { events_per_second_max: Some(100), ..OwnLimits::default() });
+    let later = add_to_family(&mut replica, 2);
+    assert_eq!(later.shard, replica.account().account.shard);
+    let limits = replica.state.view.family_limits_per_partition(later.id);
+    assert_eq!((limits.events_per_second_max, limits.bytes_per_second_max), (50, AccountLimits::UNLIMITED));
 }

@@ -103,6 +103,7 @@ fn change() -> impl Strategy<Value = Change> {
                 25 => Change::Cluster(ClusterChange::OwnLimits {
                     account,
                     limits: OwnLimits { schemas_max: Some(pick.into()), ..OwnLimits::default() },
+                    family: OwnLimits { sinks_max: Some(pick.into()), ..OwnLimits::default() },
                 }),
                 26 => Change::Cluster(ClusterChange::Drain { broker: BrokerId(pick.into()) }),
                 27 => Change::Cluster(ClusterChange::Undrain { broker: BrokerId(pick.into()) }),

@@ -13,6 +13,7 @@ fn rejection(error: &ChangeError) -> String {
         ChangeError::InUse { kind, name, by } => format!("in use: {kind} {name} by {by}"),
         ChangeError::LastOperatorKey { id } => format!("last operator key {id}"),
         ChangeError::Limit { kind, limit } => format!("limit: {limit} {}", kind.plural()),
+        ChangeError::FamilyLimit { kind, limit } => format!("family limit: {limit} {}", kind.plural()),
         ChangeError::RequestReused { id } => format!("request {id} reused"),
         ChangeError::LastUndrained { broker } => format!("last undrained: {broker}"),
         ChangeError::Unavailable | ChangeError::Unknown => "not a rejection".to_owned(),
@@ -258,7 +259,9 @@ fn an_account_may_have_limits_of_its_own() {
     let none = AccountLimits { sinks_max: 1, event_types_max: 0, ..AccountLimits::default() };
     replica.apply(Change::SetLimits(none)).unwrap();
     let own = OwnLimits { sinks_max: Some(2), ..OwnLimits::default() };
-    let set = |limits| Change::Cluster(ClusterChange::OwnLimits { account: ACCOUNT, limits });
+    let set = |limits| {
+        Change::Cluster(ClusterChange::OwnLimits { account: ACCOUNT, limits, family: OwnLimits::default() })
+    };
     replica.apply(set(own)).unwrap();
     let another = |id: u8| sink(SinkId::from_bytes([id; 16]), kinesis("arn"));
     replica.apply(another(0xD)).unwrap();
@@ -275,8 +278,11 @@ fn an_account_may_have_limits_of_its_own() {
     let revision = replica.state.view.revision;
     replica.apply(set(OwnLimits::default())).unwrap();
     assert_eq!(replica.state.view.revision, revision, "nothing has changed");
-    let foreign =
-        Change::Cluster(ClusterChange::OwnLimits { account: AccountId::from_bytes([9; 16]), limits: own });
+    let foreign = Change::Cluster(ClusterChange::OwnLimits {
+        account: AccountId::from_bytes([9; 16]),
+        limits: own,
+        family: OwnLimits::default(),
+    });
     assert!(matches!(replica.apply(foreign), Err(ChangeError::NotFound { .. })));
 }
 

@@ -135,7 +135,7 @@ async fn dead_letter_written_before_a_crash_is_not_rejected_as_over_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_stream_keeps_existing_dead_letters_and_rejects_new_ones() {
+async fn family_that_fills_its_share_neither_removes_nor_blocks_other_dead_letters() {
     let mut setup = Setup::default();
     setup.limit_dead_letters(1 << 30, 512 << 10);
     setup.partition.segment_bytes = 16 << 10;
@@ -143,10 +143,12 @@ async fn full_stream_keeps_existing_dead_letters_and_rejects_new_ones() {
     world.publish("order", &["poison"], 0..1).await;
     assert_eq!(world.settled(&orders, 1).await.dead_lettered, 1);
 
-    assert!(world.fill(&orders, OTHER).await > 15);
+    for number in 0..5 {
+        world.fill(&orders, OTHER.in_family([number; 16])).await;
+    }
+    assert!(world.is_over_quota(&orders, OTHER).await);
     world.publish("order", &["poison", "a"], 1..3).await;
-    let held = world.stats_when(&orders, |stats| stats.delivered == 1).await;
-    assert_eq!((held.dead_lettered, held.pending), (1, 1));
+    assert_eq!(world.settled(&orders, 3).await.dead_lettered, 2);
     assert_eq!(world.dead_letters.decide_trim(None), None, "the size alone removes no dead letter");
-    assert_eq!(dead_letters(&world, &orders).await.len(), 1);
+    assert_eq!(dead_letters(&world, &orders).await.len(), 2);
 }

@@ -115,7 +115,7 @@ fn setup_with_shares() -> Setup {
     let mut setup = Setup::of_small_segments();
     setup.partition.retention_ms = 100_000_000;
     setup.partition.retention_bytes = 64 << 10;
-    setup.partition.quota = Some(Quota::Share { account_bytes_max: 32 << 10 });
+    setup.partition.quota = Some(Quota::Share { family_bytes_max: 32 << 10 });
     setup
 }
 

@@ -1,6 +1,6 @@
 //! `fanfare.v1.AccountService`.
 
-use fanfare_control::{Account, AccountLimits, LimitsView, OwnLimits};
+use fanfare_control::{Account, AccountLimits, LimitSettings, LimitsView, OwnLimits};
 use fanfare_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -58,9 +58,8 @@ impl v1::account_service_server::AccountService for ControlServices {
     ) -> Result<Response<v1::GetAccountLimitsResponse>, Status> {
         let (tenant, request) = open(request)?;
         let found = self.control.account_limits(tenant, &request.account_id);
-        let LimitsView { limits, own } = found.map_err(Problem::from)?;
-        let (limits, own) = (limits_message(limits.into()), limits_message(own));
-        Ok(Response::new(v1::GetAccountLimitsResponse { limits: Some(limits), own: Some(own) }))
+        let v1::LimitSettings { limits, own, family } = settings_message(found.map_err(Problem::from)?);
+        Ok(Response::new(v1::GetAccountLimitsResponse { limits, own, family }))
     }
 
     async fn update_account_limits(
@@ -70,14 +69,22 @@ impl v1::account_service_server::AccountService for ControlServices {
         let (tenant, v1::UpdateAccountLimitsRequest { account_id, settings, update_mask }) = open(request)?;
         let update = Update::new("settings", settings, update_mask)?;
         let change = |stored: LimitsView| {
-            let (limits, own) = (limits_message(stored.limits.into()), limits_message(stored.own));
-            let merged = update.apply(&v1::LimitSettings { limits: Some(limits), own: Some(own) });
-            merged.map(|merged| own_limits(merged.own.unwrap_or_default()))
+            let merged = update.apply(&settings_message(stored))?;
+            let [own, family] =
+                [merged.own, merged.family].map(|limits| own_limits(limits.unwrap_or_default()));
+            Ok(LimitSettings { own, family })
         };
         let updated = self.control.update_account_limits(tenant, &account_id, change).await;
-        let LimitsView { limits, own } = updated.map_err(Problem::from)?;
-        let (limits, own) = (limits_message(limits.into()), limits_message(own));
-        Ok(Response::new(v1::UpdateAccountLimitsResponse { limits: Some(limits), own: Some(own) }))
+        let v1::LimitSettings { limits, own, family } = settings_message(updated.map_err(Problem::from)?);
+        Ok(Response::new(v1::UpdateAccountLimitsResponse { limits, own, family }))
+    }
+}
+
+fn settings_message(view: LimitsView) -> v1::LimitSettings {
+    v1::LimitSettings {
+        limits: Some(limits_message(view.limits.into())),
+        own: Some(limits_message(view.own)),
+        family: (!view.family.is_empty()).then(|| limits_message(view.family)),
     }
 }
 

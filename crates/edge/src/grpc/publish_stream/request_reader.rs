@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use fanfare_ingest::{BatchSize, Ingest, PublishBatch, PublishSession, Rejection};
+use fanfare_ingest::{BatchSize, InflightPermit, Ingest, PublishBatch, PublishSession, Rejection};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
@@ -89,8 +89,9 @@ impl RequestReader {
             requests.push(next);
         }
         let mut batch = self.session.start_batch(size).map_err(|rejection| Problem::from(&rejection))?;
+        let mut memory = Vec::with_capacity(requests.len());
         for request in &requests {
-            permits.extend(self.add(request, &mut batch).await);
+            memory.extend(self.add(request, &mut batch).await);
         }
         if self.items.is_closed() {
             return Ok(None);
@@ -98,7 +99,7 @@ impl RequestReader {
         let inflight = self.session.append(batch);
         let pending =
             |request: &Request| PendingRequest { sequence: request.sequence, events: request.len() };
-        Ok(Some(StreamBatch { requests: requests.iter().map(pending).collect(), inflight, permits }))
+        Ok(Some(StreamBatch { requests: requests.iter().map(pending).collect(), inflight, permits, memory }))
     }
 
     /// Waits for a request and its window permits. Returns early if the stream ends, the key becomes invalid or the
@@ -149,8 +150,8 @@ impl RequestReader {
     }
 
     /// Reserves memory for a request, then validates its events and adds them to the batch.
-    async fn add(&mut self, request: &Request, batch: &mut PublishBatch) -> Option<OwnedSemaphorePermit> {
-        match self.ingest.admit(request.size_bytes()) {
+    async fn add(&mut self, request: &Request, batch: &mut PublishBatch) -> Option<InflightPermit> {
+        match self.ingest.admit(self.session.tenant(), request.size_bytes()) {
             Ok(permit) => {
                 self.session.add(batch, request.events()).await;
                 Some(permit)

@@ -75,8 +75,9 @@ impl ResponseWriter {
     }
 
     async fn respond(&self, batch: StreamBatch) -> (Responses, Vec<OwnedSemaphorePermit>) {
-        let StreamBatch { requests, inflight, permits } = batch;
+        let StreamBatch { requests, inflight, permits, memory } = batch;
         let outcome = self.ingest.outcome(inflight).await;
+        drop(memory);
         let mut first = 0;
         let mut responses = Vec::with_capacity(requests.len());
         for request in requests {
@@ -142,11 +143,12 @@ mod tests {
         let (responses_in, _never_read) = mpsc::channel(RESPONSES_MAX);
         let (failure_in, failure) = oneshot::channel();
         let (items_in, items) = mpsc::channel(2 * RESPONSES_MAX);
-        let memory = Arc::new(Semaphore::new(2 * RESPONSES_MAX));
+        let window = Arc::new(Semaphore::new(2 * RESPONSES_MAX));
         for sequence in 0..2 * RESPONSES_MAX as u64 {
             let requests = vec![PendingRequest { sequence, events: 0 }];
-            let permits = vec![memory.clone().try_acquire_owned().unwrap()];
-            let batch = StreamBatch { requests, inflight: InflightBatch::default(), permits };
+            let permits = vec![window.clone().try_acquire_owned().unwrap()];
+            let batch =
+                StreamBatch { requests, inflight: InflightBatch::default(), permits, memory: Vec::new() };
             assert!(items_in.try_send(StreamItem::Batch(batch)).is_ok());
         }
         let writer = ResponseWriter::new(node.ingest.clone(), responses_in, failure_in);
@@ -154,6 +156,6 @@ mod tests {
         assert!(items_in.is_closed(), "the request reader sees the closed channel");
         let status = failure.await.expect("the stream ends with an error");
         assert_eq!(status.code(), tonic::Code::DeadlineExceeded);
-        assert_eq!(memory.available_permits(), 2 * RESPONSES_MAX);
+        assert_eq!(window.available_permits(), 2 * RESPONSES_MAX);
     }
 }

@@ -16,7 +16,7 @@ async fn changed_limits_apply_to_the_next_resource() {
         let account_id = account_id.to_owned();
         let request = UpdateAccountLimitsRequest {
             account_id,
-            settings: Some(LimitSettings { limits: None, own: Some(limits) }),
+            settings: Some(LimitSettings { own: Some(limits), ..LimitSettings::default() }),
             update_mask,
         };
         rpc(client.clone().update_account_limits(request)).await
@@ -64,7 +64,7 @@ async fn publish_rate_limit_affects_only_its_account() {
     let account_id = acme.tenant.account().to_string();
     let request = UpdateAccountLimitsRequest {
         account_id,
-        settings: Some(LimitSettings { limits: None, own: limits }),
+        settings: Some(LimitSettings { own: limits, ..LimitSettings::default() }),
         update_mask: None,
     };
     let updated = rpc(client.update_account_limits(request)).await.unwrap().limits.unwrap();
@@ -88,4 +88,38 @@ async fn publish_rate_limit_affects_only_its_account() {
     assert_eq!(summary(&rejected), (Code::ResourceExhausted, "PUBLISH_RATE_LIMIT".to_owned()));
     let retry = rejected.get_details_retry_info().unwrap().retry_delay.unwrap();
     assert!(retry > Duration::from_secs(30), "{retry:?}");
+}
+
+#[tokio::test]
+async fn family_limits_apply_across_subaccounts() {
+    let node = Node::new().await;
+    let acme = node.caller("acme").await;
+    let operator = new_key(&node.catalog, acme.tenant.account(), fanfare_catalog::Role::Operator).await;
+    let client = AccountServiceClient::with_interceptor(node.channel.clone(), Bearer(operator));
+    let limit = async |account_id: &str, sinks_max| {
+        let family = Some(AccountLimits { sinks_max, ..AccountLimits::default() });
+        let request = UpdateAccountLimitsRequest {
+            account_id: account_id.to_owned(),
+            settings: Some(LimitSettings { family, ..LimitSettings::default() }),
+            update_mask: Some(FieldMask { paths: vec!["family.sinks_max".to_owned()] }),
+        };
+        rpc(client.clone().update_account_limits(request)).await
+    };
+    let child = node.catalog.create_subaccount(acme.tenant.account(), "child").await.unwrap();
+    let key = new_key(&node.catalog, child.id, fanfare_catalog::Role::Admin).await;
+    let sinks = sink_service_client::SinkServiceClient::with_interceptor(node.channel.clone(), Bearer(key));
+    let create = async || {
+        let request = CreateSinkRequest { sink: Some(webhook("https://example.com/")), ..Default::default() };
+        rpc(sinks.clone().create_sink(request)).await
+    };
+
+    let updated = limit("acme", Some(1)).await.unwrap();
+    assert_eq!((updated.family.unwrap().sinks_max, updated.limits.unwrap().sinks_max), (Some(1), Some(100)));
+    acme.sink(webhook("https://example.com/")).await.unwrap();
+    assert_eq!(summary(&create().await.unwrap_err()), (Code::ResourceExhausted, "SINKS_LIMIT".to_owned()));
+    for not_top_level in ["", "child"] {
+        assert_eq!(field(&limit(not_top_level, Some(1)).await.unwrap_err()), "settings.family");
+    }
+    assert_eq!(limit("acme", None).await.unwrap().family, None);
+    create().await.unwrap();
 }

@@ -252,7 +252,7 @@ impl Objects {
             "UpdateAccountLimits" => {
                 let limits = Some(AccountLimits { sinks_max: Some(99), ..AccountLimits::default() });
                 UpdateAccountLimitsRequest {
-                    settings: Some(LimitSettings { limits: None, own: limits }),
+                    settings: Some(LimitSettings { own: limits, ..LimitSettings::default() }),
                     ..Default::default()
                 }
                 .encode_to_vec()

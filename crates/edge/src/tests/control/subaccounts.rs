@@ -94,7 +94,11 @@ async fn subaccounts_are_limited_inherit_rates_and_have_scoped_names() {
     let limits =
         OwnLimits { subaccounts_max: Some(1), events_per_second_max: Some(5), ..OwnLimits::default() };
     node.catalog
-        .change_cluster(fanfare_catalog::ClusterChange::OwnLimits { account: acme.tenant.account(), limits })
+        .change_cluster(fanfare_catalog::ClusterChange::OwnLimits {
+            account: acme.tenant.account(),
+            limits,
+            family: OwnLimits::default(),
+        })
         .await
         .unwrap();
     let create =

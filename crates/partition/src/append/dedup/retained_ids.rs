@@ -57,11 +57,11 @@ impl RetainedIds {
         self.bytes
     }
 
-    /// Returns true if `count` more ids fit both in `bytes_max` and in the account's equal share of it.
-    pub(super) fn has_capacity(&self, account: AccountId, count: u32, accounts: u64, bytes_max: u64) -> bool {
+    /// Returns true if `count` more ids fit both in `bytes_max` and in the account's share, which is `1 / divisor` of it.
+    pub(super) fn has_capacity(&self, account: AccountId, count: u32, divisor: u64, bytes_max: u64) -> bool {
         let more = u64::from(count) * IDENTITY_BYTES;
         let own = self.accounts.get(&account).copied().unwrap_or_default() + more;
-        own <= bytes_max / accounts.max(1) && self.bytes + more <= bytes_max
+        own <= bytes_max / divisor.max(1) && self.bytes + more <= bytes_max
     }
 
     /// Adds a section and its events' body checksums. Sections must be added oldest first.

@@ -98,6 +98,19 @@ fn flood_does_not_evict_other_accounts_ids() {
     assert_eq!(get(&window, 1, "c"), Some(1_002));
 }
 
+#[test]
+fn flood_through_many_subaccounts_does_not_evict_other_accounts_ids() {
+    let bytes_max = 100 * (SECTION_BYTES + IDENTITY_BYTES);
+    let mut window = DedupWindow::new(DedupLimits { window_ms: 10_000, bytes_max }, seed());
+    insert(&mut window, 1, 0, 1_000, &["a", "b"]);
+    for (number, subaccount) in (0..1_000).zip((0..100).cycle()) {
+        let account = AccountId::from_bytes([2; 16]).in_family([subaccount; 16]);
+        let records = batch(2, &[&number.to_string()]).records;
+        window.insert(account, Offset(2 + number), Timestamp(1_001 + number), records.into_iter()).unwrap();
+    }
+    assert_eq!([get(&window, 1, "a"), get(&window, 1, "b")], [Some(0), Some(1)]);
+}
+
 proptest! {
     #[test]
     fn window_equals_a_list_of_the_last_sections(

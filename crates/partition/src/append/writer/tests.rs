@@ -97,7 +97,12 @@ impl Replica {
             // The forwarder's channel is closed, so forwarded appends are rejected.
             forwarder: mpsc::channel(1).0,
             hash_seed,
-            quotas: quota.map(|of_stream| Quotas { of_stream, credit: Arc::default(), of_accounts: None }),
+            quotas: quota.map(|of_stream| Quotas {
+                of_stream,
+                credit: Arc::default(),
+                of_accounts: None,
+                operators: None,
+            }),
             entry_bytes_max: 1 << 20,
             disk_reserve_bytes: RESERVE_BYTES,
             tasks: TaskTracker::new(),
@@ -126,7 +131,7 @@ impl Replica {
 
     fn request(&self, order: Option<&AppendOrder>, events: &[&str]) -> (Request, PendingAppend) {
         let batch = batch(1, events);
-        let permit = self.admission.admit(batch.body.len() as u64).unwrap();
+        let permit = self.admission.admit(batch.account, batch.body.len() as u64).unwrap();
         let (completion, pending) = PendingAppend::new(ID, order.map(AppendOrder::token));
         (Request { batch, permit, completion }, pending)
     }
@@ -459,7 +464,7 @@ async fn quota_of_the_stream_holds_across_accounts_and_restarts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_stream_rejects_only_accounts_over_their_share() {
     let event_bytes = usage::bytes_of(1, 2);
-    let quota = Quota::Share { account_bytes_max: 2 * event_bytes };
+    let quota = Quota::Share { family_bytes_max: 2 * event_bytes };
     let mut node =
         Replica::alone_with(MemoryFileSystem::default(), (PartitionId::events(0), Some(quota))).await;
     node.commit(None, &["a", "b", "c", "d"]).await.expect("no other account needs the space");
@@ -475,7 +480,7 @@ async fn full_stream_rejects_only_accounts_over_their_share() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn account_limit_applies_even_if_the_stream_has_capacity() {
-    let quota = Some(Quota::Share { account_bytes_max: 1 << 20 });
+    let quota = Some(Quota::Share { family_bytes_max: 1 << 20 });
     let mut node = Replica::alone_with(MemoryFileSystem::default(), (PartitionId::events(0), quota)).await;
     node.commit(None, &["a"]).await.unwrap();
     let limit = AppendLimit { retained_bytes_max: Some(2 * usage::bytes_of(1, 2)), ..AppendLimit::default() };
@@ -488,7 +493,7 @@ async fn account_limit_applies_even_if_the_stream_has_capacity() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flood_stops_when_growth_credit_runs_out() {
     let event_bytes = usage::bytes_of(1, 2);
-    let quota = Some(Quota::Share { account_bytes_max: event_bytes });
+    let quota = Some(Quota::Share { family_bytes_max: event_bytes });
     let mut node = Replica::alone_with(MemoryFileSystem::default(), (PartitionId::events(0), quota)).await;
     for id in ["a", "b", "c"] {
         node.commit(None, &[id]).await.expect("an account that is alone needs no credit");

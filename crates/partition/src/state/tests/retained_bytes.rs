@@ -18,8 +18,8 @@ impl Bench {
     }
 
     fn usage(&self, owner: u8) -> (u64, u64) {
-        let Usage { account_bytes, stream_bytes } = self.state.usage(account(owner));
-        (account_bytes, stream_bytes)
+        let bytes = self.state.usage(account(owner)).bytes;
+        (bytes.account, bytes.total)
     }
 }
 
@@ -59,7 +59,7 @@ fn replayed_entries_are_not_counted_again() {
     let mut replica = PartitionState::restored(&bench.state.checkpoint(), Stream::DeadLetters).unwrap();
     let frame = Script::new().entry(&[batch(1, &[&format!("0{}", "x".repeat(100))])]);
     assert_eq!(replica.apply(&frame, ApplyMode::Replay), Ok(Reply::Appended));
-    assert_eq!(replica.usage(account(1)), Usage { account_bytes: bytes, stream_bytes: bytes });
+    assert_eq!(replica.usage(account(1)).bytes.total, bytes);
 }
 
 #[test]

@@ -80,7 +80,7 @@ async fn budget_beside(others: u8) -> (EgressBudget, Vec<ConnectionPermit>) {
 
 #[tokio::test]
 async fn a_burst_shares_one_connection_only_while_connections_are_scarce() {
-    for (others, connections) in [(0, 3), (48, 1)] {
+    for (others, connections) in [(0, 3), (40, 1)] {
         let ((budget, _permits), receiver) = (budget_beside(others).await, Receiver::with_status(200).await);
         let mut sink = sink_of(fixture::ACCOUNT, &budget, &receiver.url());
         Arc::get_mut(&mut sink).unwrap().client.set_reuse_wait_max(Duration::from_secs(60));
@@ -92,7 +92,7 @@ async fn a_burst_shares_one_connection_only_while_connections_are_scarce() {
 
 #[tokio::test]
 async fn a_request_dials_in_spite_of_scarcity_when_the_busy_connection_hangs() {
-    let (budget, _permits) = budget_beside(48).await;
+    let (budget, _permits) = budget_beside(40).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let sink = sink_of(fixture::ACCOUNT, &budget, &format!("http://{}/", listener.local_addr().unwrap()));
     let accept_two = async { (listener.accept().await.unwrap(), listener.accept().await.unwrap()) };

@@ -4,21 +4,26 @@ use tokio::task::yield_now;
 
 use super::*;
 
+/// Owners are numbers, and each hundred is a family.
+impl Owner for u32 {
+    fn family(self) -> Self {
+        self / 100 * 100
+    }
+}
+
 fn take_all(limiter: &FairLimiter<u32>, owner: u32) -> Vec<FairPermit<u32>> {
     std::iter::from_fn(|| limiter.try_acquire(owner, 1)).collect()
 }
 
 #[test]
-fn greedy_owners_leave_room_for_the_next() {
+fn greedy_family_leaves_capacity_for_the_next() {
     let limiter = FairLimiter::new(64, 64);
-    let first = take_all(&limiter, 1);
-    assert_eq!(first.len(), 32);
-    let second = take_all(&limiter, 2);
-    assert_eq!(second.len(), 16);
-    assert!(limiter.try_acquire(3, 1).is_some(), "an owner that holds nothing gets a permit");
-    drop((first, second));
-    assert_eq!((limiter.used(), take_all(&limiter, 4).len()), (0, 32));
-    assert!(limiter.0.lock().owners.is_empty(), "owners that hold nothing are forgotten");
+    let greedy: Vec<_> = (100..200).flat_map(|owner| take_all(&limiter, owner)).collect();
+    assert_eq!(greedy.len(), 48);
+    assert_eq!(take_all(&limiter, 200).len(), 10);
+    assert!(limiter.try_acquire(100, 0).is_some(), "acquiring zero always succeeds");
+    drop(greedy);
+    assert_eq!((limiter.used(), take_all(&limiter, 300).len()), (0, 42));
 }
 
 #[test]
@@ -58,13 +63,12 @@ async fn large_waiter_is_served_when_enough_is_free() {
 }
 
 #[tokio::test]
-async fn owners_that_wait_take_turns() {
-    let limiter = FairLimiter::new(2, 2);
-    let mut held = take_all(&limiter, 1);
-    held.extend(take_all(&limiter, 2));
+async fn families_take_turns_and_so_do_their_owners() {
+    let limiter = FairLimiter::new(1, 1);
+    let held = take_all(&limiter, 900);
     let (sender, mut granted) = tokio::sync::mpsc::channel(16);
     let mut waiting = tokio::task::JoinSet::new();
-    for owner in [1, 1, 1, 3] {
+    for owner in [101, 101, 102, 103, 201, 201] {
         let (limiter, sender) = (limiter.clone(), sender.clone());
         waiting.spawn(async move {
             let permit = limiter.acquire(owner).await;
@@ -72,16 +76,26 @@ async fn owners_that_wait_take_turns() {
         });
         yield_now().await;
     }
-    assert!(limiter.is_awaited(1) && !limiter.is_awaited(2));
-    held.clear();
+    assert!(limiter.is_awaited(101) && limiter.is_awaited(150) && !limiter.is_awaited(900));
+    drop(held);
     let mut order = Vec::new();
-    for _ in 0..4 {
-        let (owner, permit) = granted.recv().await.expect("all are served");
-        order.push(owner);
-        drop(permit);
+    for _ in 0..6 {
+        order.push(granted.recv().await.expect("all are served").0);
     }
-    assert_eq!(order.iter().position(|owner| *owner == 3), Some(1), "the other owner is second: {order:?}");
+    assert_eq!(order, [101, 201, 102, 201, 103, 101]);
     assert_eq!(limiter.used(), 0);
+}
+
+#[tokio::test]
+async fn cancelled_waiter_does_not_delay_smaller_requests() {
+    let limiter = FairLimiter::new(100, 10);
+    let _held = limiter.try_acquire(1, 5).expect("the first");
+    let (mut large, mut queued) = (Box::pin(limiter.acquire_many(1, 8)), Box::pin(limiter.acquire(1)));
+    assert!(futures_poll_once(large.as_mut()).await && futures_poll_once(queued.as_mut()).await);
+    assert!(!limiter.is_awaited(100));
+    drop(large);
+    assert!(!futures_poll_once(queued.as_mut()).await, "the waiter behind it is served");
+    assert!(!futures_poll_once(std::pin::pin!(limiter.acquire(1))).await, "a new request does not wait");
 }
 
 #[tokio::test]
