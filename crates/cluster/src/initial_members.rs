@@ -50,7 +50,7 @@ impl InitialMembers {
     /// Returns whether `node` is the id of an initial member rather than a replacement node.
     #[must_use]
     pub fn is_initial_member(node: u64) -> bool {
-        node <= INITIAL_MEMBERS as u64
+        (1..=INITIAL_MEMBERS as u64).contains(&node)
     }
 
     /// Returns this node's address.

@@ -37,6 +37,9 @@ use crate::{
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The roster is current for this long after the last contact with the catalog leader.
+const ROSTER_STALENESS_MAX: Duration = Duration::from_secs(2);
+const ROSTER_REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The TCP transport between this node and its peers. Cheap to clone.
 #[derive(Clone)]
@@ -146,16 +149,22 @@ impl TcpTransport {
         timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| timed_out())?
     }
 
-    /// Keeps the roster in sync with the catalog until `stop` is cancelled, so that replaced nodes are rejected and
-    /// their replacements are admitted.
-    pub async fn follow_catalog(self, mut catalog: watch::Receiver<Arc<View>>, stop: CancellationToken) {
+    /// Keeps the roster in sync with the catalog until `stop` is cancelled, so that only members are admitted.
+    /// `staleness` returns the time since the catalog was last confirmed to be up to date.
+    pub async fn follow_catalog(
+        self,
+        mut catalog: watch::Receiver<Arc<View>>,
+        staleness: impl Fn() -> Duration,
+        stop: CancellationToken,
+    ) {
         loop {
-            let roster = Roster::of(&catalog.borrow_and_update().cluster);
+            let is_current = staleness() <= ROSTER_STALENESS_MAX;
+            let roster = Roster { cluster: catalog.borrow_and_update().cluster.clone(), is_current };
             self.handshake.clock.forget(|node| roster.is_replaced(node));
             *self.handshake.roster.write() = roster;
-            match stop.run_until_cancelled(catalog.changed()).await {
-                Some(Ok(())) => {}
-                Some(Err(_)) | None => return,
+            match stop.run_until_cancelled(timeout(ROSTER_REFRESH_INTERVAL, catalog.changed())).await {
+                Some(Ok(Ok(())) | Err(_)) => {}
+                Some(Ok(Err(_))) | None => return,
             }
         }
     }

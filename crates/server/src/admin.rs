@@ -29,7 +29,7 @@ use self::probes::{Probe, Report};
 pub(crate) use self::{metrics::MetricSources, probes::ProbeSources};
 use crate::http_server::HttpServer;
 
-/// Further connections wait until one closes.
+/// At the limit, a new connection evicts the oldest one.
 const CONNECTIONS_MAX: usize = 64;
 /// Each connection serves one request and is closed after this time at the latest.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);

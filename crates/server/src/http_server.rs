@@ -1,13 +1,13 @@
 //! A bounded HTTP/1 server for the admin port and the dev receiver.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use axum::Router;
+use fanfare_fairness::ConnectionSlots;
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
     time::{sleep, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -23,7 +23,7 @@ pub(crate) struct HttpServer {
     /// Identifies the server in log lines.
     pub(crate) name: &'static str,
     pub(crate) router: Router,
-    /// Further connections wait in the listener's backlog.
+    /// At the limit, a new connection evicts the oldest one, because no client is authenticated.
     pub(crate) connections_max: usize,
     /// If set, each connection serves one request and is closed after this time at the latest.
     pub(crate) single_request_timeout: Option<Duration>,
@@ -36,17 +36,19 @@ impl HttpServer {
     }
 
     async fn accept(self, listener: TcpListener, tasks: TaskTracker, stop: CancellationToken) {
-        let permits = Arc::new(Semaphore::new(self.connections_max));
+        let slots = ConnectionSlots::new(self.connections_max);
         loop {
-            let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
             match listener.accept().await {
                 Ok((stream, _)) => {
+                    let Some(slot) = slots.acquire().await else { continue };
                     let server = self.clone();
                     tasks.spawn(stop.clone().run_until_cancelled_owned(async move {
-                        if let Err(error) = server.serve(stream).await {
-                            tracing::debug!(server = server.name, %error, "a connection failed");
+                        tokio::select! {
+                            served = server.serve(stream) => if let Err(error) = served {
+                                tracing::debug!(server = server.name, %error, "a connection failed");
+                            },
+                            () = slot.evicted() => {}
                         }
-                        drop(permit);
                     }));
                 }
                 Err(error) => {

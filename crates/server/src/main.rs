@@ -20,7 +20,7 @@ use self::{
         account::{self, AccountSubcommand},
         command_line, init, serve,
     },
-    process::{schema_comparison, terminal, version},
+    process::{schema_comparison, stderr, terminal, version},
 };
 
 /// Each delivery allocates dozens of times, and the memory is usually freed on a different thread.
@@ -93,6 +93,7 @@ async fn main() -> ExitCode {
         Command::CompareSchemas => schema_comparison::run(),
         Command::Client(command) => return fanfare_cli::run(command, arguments.global).await,
     };
+    stderr::flush();
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if terminal::is_closed_pipe(&error) => ExitCode::SUCCESS,
@@ -114,7 +115,10 @@ fn print_completion(shell: clap_complete::Shell) -> anyhow::Result<()> {
 fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        report(panic);
+        // The report would block if standard error is stalled.
+        if stderr::flush() {
+            report(panic);
+        }
         std::process::abort();
     }));
 }

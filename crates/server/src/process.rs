@@ -5,6 +5,7 @@ pub(crate) mod disk_watch;
 pub(crate) mod hangup;
 pub(crate) mod schema_comparison;
 pub(crate) mod shutdown;
+pub(crate) mod stderr;
 pub(crate) mod telemetry;
 pub(crate) mod terminal;
 

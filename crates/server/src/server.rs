@@ -28,7 +28,7 @@ use crate::{
         original::{self, DeliveryStart},
         store::EXIT_DISK_FAILED,
     },
-    process::{descriptors, disk_watch, schema_comparison, terminal},
+    process::{descriptors, disk_watch, schema_comparison, stderr, terminal},
 };
 
 /// The exit code when the node can no longer accept connections.
@@ -89,7 +89,8 @@ impl Server {
         let node = Node::start(parts, options).await?;
         let (catalog, directory) = (node.catalog.clone(), node.directory.clone());
         if let Some(peers) = peers.clone() {
-            tasks.spawn(peers.follow_catalog(catalog.watch(), stop_peers));
+            let catalog = catalog.clone();
+            tasks.spawn(peers.follow_catalog(catalog.watch(), move || catalog.staleness(), stop_peers));
         }
         tasks.spawn(watch_disk(store.clone(), stop_serving.clone()));
         tasks.spawn(
@@ -179,6 +180,7 @@ async fn serve(port: PublicPort, services: Services, limits: ListenerLimits, sto
     if let Err(error) = fanfare_edge::serve(port, services, limits, stop).await {
         let error = anyhow::Error::from(error);
         tracing::error!(error = %format!("{error:#}"), "exiting because the gRPC listener failed");
+        stderr::flush();
         process::exit(EXIT_LISTENER_FAILED);
     }
 }

@@ -172,7 +172,7 @@ async fn three_nodes_bootstrap_over_tcp_and_admit_a_replacement() {
     let cluster_member = replacement_node.resolve_membership();
     tokio::pin!(cluster_member);
     assert!(timeout(4 * ROUND, &mut cluster_member).await.is_err(), "no replacement is registered yet");
-    tasks.spawn(transports[1].clone().follow_catalog(views.subscribe(), stop.clone()));
+    tasks.spawn(transports[1].clone().follow_catalog(views.subscribe(), || Duration::ZERO, stop.clone()));
     let cluster_member = timeout(DEADLINE, cluster_member).await.expect("request timed out").unwrap();
     assert_eq!(cluster_member, ClusterMember { cluster: identities[0].cluster, node: 17 });
     stop.cancel();

@@ -17,7 +17,7 @@ use crate::{
 /// The first bytes on a connection, which distinguish this protocol from others.
 const MAGIC: [u8; 8] = *b"\x89fanfare";
 /// The version of the handshake and of all messages that follow it.
-const VERSION: u16 = 2;
+const VERSION: u16 = 3;
 const GREETING_BYTES: usize = 8 + 2 + 1;
 const HELLO_BYTES: usize = IDENTITY_BYTES + 8 + 8;
 const IDENTITY_BYTES: usize = 16 + 8 + 16;
@@ -45,8 +45,8 @@ pub(super) struct Handshake {
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConnectionPurpose {
-    /// Node `node` will send messages of traffic class `class`.
-    Peer { node: u64, class: TrafficClass },
+    /// `peer` will send messages of traffic class `class`.
+    Peer { peer: Identity, class: TrafficClass },
     /// A one-off request that was handled during the handshake.
     StateRequest,
 }
@@ -86,7 +86,8 @@ impl Handshake {
         }
     }
 
-    /// Requests the bootstrap state of node `to` over `stream`.
+    /// Requests the bootstrap state of node `to` over `stream`. The identity in the response has no incarnation. It has
+    /// no cluster id either if that node has bootstrapped a cluster that this node does not belong to.
     pub(super) async fn request_state(
         &self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -101,6 +102,7 @@ impl Handshake {
             .u16(VERSION)
             .u8(STATE_REQUEST)
             .u64(to)
+            .bytes(&self.own().map(|own| own.cluster).unwrap_or_default())
             .u16(length)
             .bytes(initial_members.as_bytes());
         stream.write_all(&request.finish()).await?;
@@ -121,7 +123,9 @@ impl Handshake {
         &self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     ) -> Result<(), HandshakeError> {
-        let (to, theirs) = (stream.read_u64_le().await?, read_text(stream).await?);
+        let (to, mut their_cluster) = (stream.read_u64_le().await?, [0; 16]);
+        stream.read_exact(&mut their_cluster).await?;
+        let theirs = read_text(stream).await?;
         let state = *self.state.read();
         let own = self
             .initial_members
@@ -145,12 +149,17 @@ impl Handshake {
         };
         let mut response = Writer::new();
         if !put_rejection(&mut response, &checked) {
-            let (kind, identity) = match state {
-                BootstrapState::Empty => (0, Identity { cluster: [0; 16], node: 0, incarnation: [0; 16] }),
-                BootstrapState::Member(own) => (1, own),
-                BootstrapState::Bootstrapped(own) => (2, own),
+            // Without TLS, the cluster id and an incarnation are enough to pose as a member. Only initial members that
+            // are still joining need to learn the cluster id.
+            let (kind, cluster, node) = match state {
+                BootstrapState::Empty => (0, [0; 16], 0),
+                BootstrapState::Member(own) => (1, own.cluster, own.node),
+                BootstrapState::Bootstrapped(own) if own.cluster == their_cluster => {
+                    (2, own.cluster, own.node)
+                }
+                BootstrapState::Bootstrapped(own) => (2, [0; 16], own.node),
             };
-            put_identity(response.u8(ACCEPTED).u8(kind), identity);
+            put_identity(response.u8(ACCEPTED).u8(kind), Identity { cluster, node, incarnation: [0; 16] });
         }
         stream.write_all(&response.finish()).await?;
         stream.flush().await?;
@@ -231,9 +240,10 @@ impl Handshake {
                 return Err(wrong_address(own.node, hello.to));
             }
             check(own, hello.from, hello.from.node)?;
-            if self.roster.read().is_replaced(hello.from.node) {
-                return Err(replaced(hello.from.node));
-            }
+            self.roster
+                .read()
+                .check(hello.from)
+                .map_err(|error| HandshakeError::Rejected(error.to_string()))?;
             Ok(own)
         });
         let mut response = Writer::new();
@@ -246,7 +256,7 @@ impl Handshake {
         stream.flush().await?;
         checked?;
         self.clock.record_peer_time(hello.from.node, hello.unix_ms);
-        Ok(ConnectionPurpose::Peer { node: hello.from.node, class })
+        Ok(ConnectionPurpose::Peer { peer: hello.from, class })
     }
 }
 
@@ -299,13 +309,6 @@ async fn read_text(stream: &mut (impl AsyncRead + Unpin)) -> Result<String, Hand
     let mut text = vec![0; length];
     stream.read_exact(&mut text).await?;
     Ok(String::from_utf8_lossy(&text).into_owned())
-}
-
-fn replaced(node: u64) -> HandshakeError {
-    HandshakeError::Rejected(format!(
-        "node {node} was replaced and cannot rejoin: stop it, or restart it with an empty data directory to use it as \
-         a replacement for a lost node"
-    ))
 }
 
 fn no_member() -> HandshakeError {

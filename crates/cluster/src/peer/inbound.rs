@@ -2,6 +2,8 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
+use fanfare_fairness::ConnectionSlot;
+use fanfare_log::Identity;
 use fanfare_raft::{Message, PeerConnection, PeerError, TrafficClass};
 use futures_util::future::BoxFuture;
 use tokio::{
@@ -42,14 +44,19 @@ impl PeerConnection for ResponseQueue {
 }
 
 /// Serves the connection until it closes.
-pub(super) async fn run(socket: TcpStream, address: SocketAddr, transport: &TcpTransport) {
+pub(super) async fn run(
+    socket: TcpStream,
+    address: SocketAddr,
+    transport: &TcpTransport,
+    slot: &ConnectionSlot,
+) {
     let handshake = async {
         let mut socket = socket::accept(socket, transport.tls.as_ref()).await?;
         let purpose = transport.handshake.accept(&mut socket).await?;
         Ok((socket, purpose))
     };
-    let (socket, node, class) = match timeout(HANDSHAKE_TIMEOUT, handshake).await {
-        Ok(Ok((socket, ConnectionPurpose::Peer { node, class }))) => (socket, node, class),
+    let (socket, peer, class) = match timeout(HANDSHAKE_TIMEOUT, handshake).await {
+        Ok(Ok((socket, ConnectionPurpose::Peer { peer, class }))) => (socket, peer, class),
         Ok(Ok((_, ConnectionPurpose::StateRequest))) => return,
         Ok(Err(HandshakeError::Io(error))) if error.kind() == io::ErrorKind::PermissionDenied => {
             tracing::warn!(%address, %error, "rejected a connection to the peer port");
@@ -68,12 +75,18 @@ pub(super) async fn run(socket: TcpStream, address: SocketAddr, transport: &TcpT
             return;
         }
     };
-    let ended = carry(socket, class, transport).await;
+    slot.keep();
+    let ended = carry(socket, peer, class, transport).await;
     let reason = ended.err().map_or_else(|| "the peer closed it".to_owned(), |error| error.to_string());
-    tracing::debug!(node, %address, ?class, reason, "inbound peer connection closed");
+    tracing::debug!(node = peer.node, %address, ?class, reason, "inbound peer connection closed");
 }
 
-async fn carry(socket: PeerSocket, class: TrafficClass, transport: &TcpTransport) -> io::Result<()> {
+async fn carry(
+    socket: PeerSocket,
+    peer: Identity,
+    class: TrafficClass,
+    transport: &TcpTransport,
+) -> io::Result<()> {
     let (responses, waiting) = mpsc::channel(RESPONSES_MAX);
     let connection: Arc<dyn PeerConnection> =
         Arc::new(ResponseQueue { responses, breaks: watch::Sender::default() });
@@ -82,6 +95,8 @@ async fn carry(socket: PeerSocket, class: TrafficClass, transport: &TcpTransport
     let take = async {
         let Some(inbox) = transport.inbox.get() else { return Ok(()) };
         while let Some(message) = frame::read(&mut from).await? {
+            // The roster may have changed since the handshake.
+            transport.handshake.roster.read().check(peer).map_err(io::Error::other)?;
             inbox.deliver(&connection, class, message);
         }
         Ok(())

@@ -64,6 +64,19 @@ fn batch(id: u128, bytes: usize) -> RecordBatch {
     batch.finish()
 }
 
+fn open_store(files: &MemoryFileSystem) -> Store {
+    let store = StoreOptions {
+        segment_bytes: 1 << 20,
+        pool_segments_max: 1,
+        cache_bytes: 8 << 20,
+        queue_bytes_max: 8 << 20,
+        index_draft_bytes_max: 1 << 20,
+        page_cache_bytes: 0,
+    };
+    let (disk, fatal) = (Arc::new(files.clone()), Box::new(|_: &fanfare_log::Fatal| ()));
+    Store::open(&Environment::system(), disk, Path::new("/data"), store, fatal).unwrap()
+}
+
 impl Node {
     async fn open(
         number: u64,
@@ -72,16 +85,7 @@ impl Node {
         files: &MemoryFileSystem,
     ) -> Self {
         let environment = Environment::system();
-        let store = StoreOptions {
-            segment_bytes: 1 << 20,
-            pool_segments_max: 1,
-            cache_bytes: 8 << 20,
-            queue_bytes_max: 8 << 20,
-            index_draft_bytes_max: 1 << 20,
-            page_cache_bytes: 0,
-        };
-        let (disk, fatal) = (Arc::new(files.clone()), Box::new(|_: &fanfare_log::Fatal| ()));
-        let store = Store::open(&environment, disk, Path::new("/data"), store, fatal).unwrap();
+        let store = open_store(files);
         let transport = transport(1, number);
         let host = Host::new(HostOptions::default(), store, Arc::new(transport.clone()), environment);
         transport.deliver_to(host.inbox().clone());
@@ -187,9 +191,9 @@ async fn run_handshake(from: &TcpTransport, to: u64, at: &TcpTransport) -> (Stri
     let dialed = from.handshake.dial(&mut near, to, TrafficClass::Append);
     let accepted = at.handshake.accept(&mut far);
     let (dialed, accepted) = timeout(DEADLINE, async { tokio::join!(dialed, accepted) }).await.unwrap();
-    if let Ok(peer) = &accepted {
-        let node = from.handshake.own().expect("the node has an identity").node;
-        assert_eq!(*peer, ConnectionPurpose::Peer { node, class: TrafficClass::Append });
+    if let Ok(purpose) = &accepted {
+        let peer = from.handshake.own().expect("the node has an identity");
+        assert_eq!(*purpose, ConnectionPurpose::Peer { peer, class: TrafficClass::Append });
     }
     (error_text(dialed), error_text(accepted.map(drop)))
 }
@@ -197,15 +201,68 @@ async fn run_handshake(from: &TcpTransport, to: u64, at: &TcpTransport) -> (Stri
 #[tokio::test]
 async fn unexpected_peers_are_rejected_with_the_same_reason_at_both_ends() {
     let own = transport(1, 2);
+    own.handshake.roster.write().is_current = true;
     assert_eq!(run_handshake(&transport(1, 1), 2, &own).await, (String::new(), String::new()));
     for (client, to, expected) in [
         (transport(2, 1), 2, "different clusters"),
         (transport(1, 1), 3, "belongs to node 2, not node 3"),
         (transport(1, 2), 2, "two nodes have id 2"),
+        (transport(1, 99), 2, "node 99 is not a member"),
     ] {
         let (dialed, accepted) = run_handshake(&client, to, &own).await;
         assert!(dialed.contains(expected) && accepted == dialed, "{dialed:?} {accepted:?}");
     }
+}
+
+#[tokio::test]
+async fn cluster_id_and_incarnation_are_not_disclosed() {
+    let own = transport(1, 2);
+    for (client, cluster) in [(transport(1, 1), [1; 16]), (transport(9, 1), [0; 16])] {
+        let (mut near, mut far) = duplex(1 << 10);
+        let (state, _) =
+            tokio::join!(client.handshake.request_state(&mut near, 2), own.handshake.accept(&mut far));
+        assert_eq!(
+            state.unwrap(),
+            BootstrapState::Bootstrapped(Identity { cluster, node: 2, incarnation: [0; 16] })
+        );
+    }
+}
+
+#[tokio::test]
+async fn connection_is_closed_once_its_peer_is_known_not_to_be_a_member() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let (own, stop) = (transport(1, 1), CancellationToken::new());
+    let host = Host::without_peers(open_store(&MemoryFileSystem::default()), Environment::system());
+    own.deliver_to(host.inbox().clone());
+    let serving = TaskTracker::new().spawn(own.clone().serve(listener, stop.clone()));
+    transport(1, 99).handshake.dial(&mut socket, 1, TrafficClass::Forward).await.unwrap();
+
+    own.handshake.roster.write().is_current = true;
+    let (from, to, body) = (ReplicaId(99), ReplicaId(1), Payload::new(Vec::new()));
+    let message =
+        Message { group: GroupId::Catalog, from, to, kind: MessageKind::Request, correlation: 1, body };
+    frame::write(&mut socket, &message).await.unwrap();
+    let response = timeout(DEADLINE, frame::read(&mut socket)).await.expect("the connection was not closed");
+    assert!(!matches!(response, Ok(Some(_))), "the request was processed");
+    stop.cancel();
+    timeout(DEADLINE, serving).await.expect("shutdown timed out").unwrap();
+    host.store().close();
+}
+
+#[tokio::test]
+async fn idle_connections_do_not_block_peers() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
+    let serving = TaskTracker::new().spawn(transport(1, 1).serve(listener, stop.clone()));
+    let mut idle = Vec::new();
+    for _ in 0..listener::CONNECTIONS_MAX + 1 {
+        idle.push(TcpStream::connect(address).await.unwrap());
+    }
+    // This request times out sooner than the handshakes of the idle connections.
+    transport(1, 2).request_state(1, &address.to_string()).await.unwrap();
+    stop.cancel();
+    timeout(DEADLINE, serving).await.expect("shutdown timed out").unwrap();
 }
 
 #[tokio::test]
@@ -248,7 +305,7 @@ async fn replaced_node_is_no_longer_dialed() {
     let _held = transport.connect(2, &address);
     assert!(transport.peers().contains_key(&2));
     let cluster = ClusterView { replaced: [BrokerId(2)].into(), ..ClusterView::default() };
-    *transport.handshake.roster.write() = Roster::of(&cluster);
+    transport.handshake.roster.write().cluster = Arc::new(cluster);
     transport.tasks.close();
     timeout(DEADLINE, transport.tasks.wait()).await.expect("the dialer did not exit");
     assert!(transport.peers().is_empty());

@@ -14,7 +14,7 @@ use fanfare_raft::Host;
 use fanfare_tls::NodeCertificate;
 
 use super::exposition::Exposition;
-use crate::process::version;
+use crate::process::{stderr, version};
 
 /// The number of subscriptions, in ID order, that get their own series. The rest share one series.
 const SUBSCRIPTIONS_MAX: usize = 500;
@@ -47,6 +47,11 @@ pub(super) fn scrape(node: Option<&MetricSources>) -> String {
         node.storage(&mut to);
         node.replication(&mut to);
         node.certificates(&mut to);
+        to.counter(
+            "fanfare_dropped_log_lines_total",
+            "Log lines dropped because standard error was not read fast enough.",
+        )
+        .sample(&[], stderr::dropped_lines());
         let DeliveryMetrics { attempts, subscriptions } = node.delivery.metrics();
         deliveries(&mut to, &attempts);
         backlogs(&mut to, &merge_excess(subscriptions));

@@ -98,3 +98,14 @@ async fn unknown_paths_and_methods_are_rejected() {
     assert!(taken.contains("listen.admin") && taken.contains("FANFARE_LISTEN__ADMIN"), "{taken}");
     assert!(AdminPort::open(None).await.unwrap().address.is_none());
 }
+
+#[tokio::test]
+async fn idle_connections_do_not_delay_probes() {
+    let port = AdminPort::open(Some(([127, 0, 0, 1], 0).into())).await.unwrap();
+    let mut idle = Vec::new();
+    for _ in 0..CONNECTIONS_MAX {
+        idle.push(TcpStream::connect(port.address.unwrap()).await.unwrap());
+    }
+    let probe = tokio::time::timeout(CONNECTION_TIMEOUT / 2, send(&port, "GET", "/livez"));
+    assert_eq!(probe.await.expect("the probe waited for an idle connection to time out").0, 200);
+}

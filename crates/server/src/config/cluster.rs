@@ -99,9 +99,9 @@ impl ClusterConfig {
         }
         let is_open = tls.mode != PeerTlsMode::Strict && !listen_peers.ip().is_loopback();
         if !initial_peers.is_empty() && is_open && !allow_plaintext {
-            let problem = "events and secrets could cross the network unencrypted. Set cluster.tls.mode = \"strict\" \
-                and use certificates from a common CA, or set cluster.allow_plaintext = true if the network is \
-                 private";
+            let problem = "without mutual TLS, anyone who can observe or intercept peer traffic can read events and secrets \
+                and take full control of the cluster. Set cluster.tls.mode = \"strict\" and use certificates from a \
+                common CA, or set cluster.allow_plaintext = true if the network is private";
             return reject("listen.peers", listen_peers.to_string(), problem);
         }
         Ok(())

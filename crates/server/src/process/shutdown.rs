@@ -4,7 +4,7 @@ use std::{future::Future, process};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::process::hangup::hangups;
+use crate::process::{hangup::hangups, stderr};
 
 /// Handlers for SIGINT and SIGTERM. A signal that arrives between two waits is not lost.
 pub(crate) struct StopSignals {
@@ -47,6 +47,7 @@ impl StopSignals {
                     "{signal} again: exiting immediately; acknowledged events are safe, and in-flight \
                          deliveries are retried after a restart"
                 );
+                stderr::flush();
                 process::exit(signal.exit_code());
             }
         }

@@ -2,9 +2,11 @@
 
 use std::io::{self, Write};
 
-/// Writes `text` and a newline to standard error, ignoring errors.
+use crate::process::stderr;
+
+/// Writes `text` and a newline to standard error, after any queued log lines. Ignores errors.
 pub(crate) fn print_stderr(text: &str) {
-    drop(writeln!(io::stderr().lock(), "{text}"));
+    stderr::write(&format!("{text}\n"));
 }
 
 /// Writes `text` and a newline to standard output. Returns [`io::ErrorKind::BrokenPipe`] if the reader has exited.
