@@ -1,6 +1,7 @@
 //! Parses and validates the configuration, including overrides from the environment.
 
 use std::{
+    ffi::OsString,
     fs,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -23,10 +24,10 @@ pub(crate) fn configuration(
     listen: Option<SocketAddr>,
 ) -> Result<Config, ConfigError> {
     let overrides = [
-        data_dir.map(|path| ("FANFARE_NODE__DATA_DIR".to_owned(), path.display().to_string())),
-        listen.map(|address| ("FANFARE_LISTEN__GRPC".to_owned(), address.to_string())),
+        data_dir.map(|path| ("FANFARE_NODE__DATA_DIR".into(), path.into())),
+        listen.map(|address| ("FANFARE_LISTEN__GRPC".into(), address.to_string().into())),
     ];
-    load(file, std::env::vars().chain(overrides.into_iter().flatten()))
+    load(file, std::env::vars_os().chain(overrides.into_iter().flatten()))
 }
 
 /// Applies `file` and then the `FANFARE_SECTION__KEY` variables in `environment` to the defaults.
@@ -35,14 +36,19 @@ pub(crate) fn configuration(
 /// If the file is unreadable, a key is unknown, a value is malformed, or values contradict each other.
 pub(super) fn load(
     file: Option<&Path>,
-    environment: impl Iterator<Item = (String, String)>,
+    environment: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<Config, ConfigError> {
     let mut table = match file {
         None => Table::new(),
         Some(path) => read(path)?,
     };
     for (name, value) in environment {
+        let name = name.to_string_lossy();
         if let Some(path) = name.strip_prefix("FANFARE_").filter(|path| path.contains("__")) {
+            let value = value.into_string().map_err(|_| ConfigError::Parse {
+                origin: name.to_string(),
+                problem: "the value is not valid UTF-8".into(),
+            })?;
             overlay(&mut table, &name, &path.to_lowercase(), &value)?;
         }
     }
@@ -179,7 +185,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
         return reject(
             "sinks.connections_max",
             value,
-            "must be at least 2, because one account can use at most half",
+            "must be at least 2, so that one account cannot use them all",
         );
     }
     if config.sinks.account_connections_max == 0 {

@@ -20,7 +20,7 @@ fn keys(table: &Table, prefix: &str, into: &mut BTreeSet<String>) {
 fn load_text(text: &str, environment: &[(&str, &str)]) -> Result<Config, ConfigError> {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(text.as_bytes()).unwrap();
-    let environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    let environment = environment.iter().map(|(name, value)| (name.into(), value.into()));
     load(Some(file.path()), environment)
 }
 
@@ -152,4 +152,13 @@ fn invalid_config_errors_name_the_key_and_the_fix() {
     }
     let error = load(Some(std::path::Path::new("/nonexistent.toml")), std::iter::empty()).unwrap_err();
     assert!(error.to_string().contains("/nonexistent.toml"));
+}
+
+#[test]
+fn only_our_own_variables_must_be_utf8() {
+    use std::{ffi::OsString, os::unix::ffi::OsStringExt};
+    let latin1 = || OsString::from_vec(b"Gr\xfc\xdfe".to_vec());
+    load(None, [("GREETING".into(), latin1()), (latin1(), latin1())].into_iter()).unwrap();
+    let error = load(None, [("FANFARE_TELEMETRY__LOG".into(), latin1())].into_iter()).unwrap_err();
+    assert_eq!(error.to_string(), "FANFARE_TELEMETRY__LOG: the value is not valid UTF-8");
 }
