@@ -6,8 +6,9 @@ use fanfare_catalog::Catalog;
 use fanfare_cluster::{Directory, Location, RouteError};
 use fanfare_edge::Readiness;
 use fanfare_log::Store;
-use fanfare_model::{PartitionId, Stream};
+use fanfare_model::Stream;
 use fanfare_partition::Role;
+use futures_util::future::join_all;
 use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval, sleep},
@@ -17,7 +18,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns a flag that becomes true once this node has caught up with everything that its cluster had acknowledged.
-/// That requires a quorum. The task runs on `tasks` until `stop` is cancelled.
+/// That requires a quorum, and excludes unavailable partitions. The task runs on `tasks` until `stop` is cancelled.
 pub(crate) fn follow_catch_up(
     catalog: Catalog,
     directory: Directory,
@@ -37,11 +38,32 @@ async fn catch_up(catalog: &Catalog, directory: &Directory) {
     while catalog.ensure_linearizable().await.is_err() {
         sleep(CHECK_INTERVAL).await;
     }
-    let partitions: Vec<_> = directory.watch().borrow().keys().copied().collect();
-    for partition in partitions {
-        // Each call waits for a while, so this does not spin. Partitions that are on other nodes, or move there, are
-        // skipped.
-        while matches!(directory.recovered(partition).await, Err(RouteError::Recovering { .. })) {}
+    join_all(directory.all_local().into_iter().map(|partition| async move {
+        let positions = partition.positions();
+        // Each call waits for a few seconds, so this does not spin.
+        let is_behind =
+            || async { matches!(directory.recovered(partition.id()).await, Err(RouteError::Recovering { .. })) };
+        if !wait_while_progressing(is_behind, || *positions.borrow()).await {
+            tracing::warn!(partition = %partition.id(), "the partition is unavailable; readiness no longer waits for it");
+        }
+    }))
+    .await;
+}
+
+/// Waits until a replica has caught up and returns true, or returns false once its `progress` stalls. One unavailable
+/// partition must not take the accounts on all other partitions offline.
+async fn wait_while_progressing<B: Future<Output = bool>, P: PartialEq>(
+    is_behind: impl Fn() -> B,
+    progress: impl Fn() -> P,
+) -> bool {
+    loop {
+        let before = progress();
+        if !is_behind().await {
+            return true;
+        }
+        if progress() == before {
+            return false;
+        }
     }
 }
 
@@ -57,17 +79,14 @@ pub(crate) struct ReadinessProbe {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum UnreadyReason {
     DiskFull,
-    NoLeader { partitions: Vec<PartitionId> },
+    NoLeader,
 }
 
 impl fmt::Display for UnreadyReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::DiskFull => f.write_str("the disk is full"),
-            Self::NoLeader { partitions } => {
-                let partitions: Vec<String> = partitions.iter().map(ToString::to_string).collect();
-                write!(f, "no known leader for {}", partitions.join(", "))
-            }
+            Self::NoLeader => f.write_str("no partition has a known leader"),
         }
     }
 }
@@ -105,9 +124,8 @@ impl ReadinessProbe {
         let is_full = self.store.free_bytes() < self.disk_reserve_bytes;
         let locations = self.directory.watch().borrow().clone();
         let events = locations.iter().filter(|(partition, _)| partition.stream == Stream::Events);
-        let roles = events.map(|(id, location)| (*id, role(location)));
-        let partitions = leaderless(&roles.collect::<Vec<_>>());
-        let no_leader = (!partitions.is_empty()).then_some(UnreadyReason::NoLeader { partitions });
+        let no_leader =
+            (!has_leader(events.map(|(_, location)| role(location)))).then_some(UnreadyReason::NoLeader);
         is_full.then_some(UnreadyReason::DiskFull).into_iter().chain(no_leader).collect()
     }
 }
@@ -117,16 +135,9 @@ fn role(location: &Location) -> Option<Role> {
     location.local().map(|partition| *partition.role().borrow())
 }
 
-/// Returns the partitions that have no leader but can recover automatically. A failed partition stays closed until it
-/// is repaired, so it is included only if all have failed. Otherwise it would take unaffected accounts offline.
-fn leaderless(roles: &[(PartitionId, Option<Role>)]) -> Vec<PartitionId> {
-    let all_failed = roles.iter().all(|(_, role)| *role == Some(Role::Failed));
-    let is_leaderless = |role: &Option<Role>| match role {
-        Some(Role::Unknown | Role::LeaseExpired { .. }) => true,
-        Some(Role::Failed) => all_failed,
-        Some(Role::Leader { .. } | Role::Follower { .. }) | None => false,
-    };
-    roles.iter().filter(|(_, role)| is_leaderless(role)).map(|(partition, _)| *partition).collect()
+/// Returns true if any partition can accept events. Requiring all of them would take unaffected accounts offline.
+fn has_leader(roles: impl IntoIterator<Item = Option<Role>>) -> bool {
+    roles.into_iter().any(|role| matches!(role, Some(Role::Leader { .. } | Role::Follower { .. }) | None))
 }
 
 fn log_change(unready_reasons: &[UnreadyReason]) {
@@ -147,19 +158,29 @@ fn publish(readiness: &watch::Sender<Readiness>, now: Readiness) {
 
 #[cfg(test)]
 mod tests {
+    use std::{cell::Cell, future::ready};
+
     use super::*;
 
     #[test]
-    fn failed_partition_does_not_make_node_unready() {
-        let leader = Some(Role::Leader { term: 1 });
-        let check = |roles: &[Option<Role>], expected: &[u16]| {
-            let roles: Vec<_> = (0..).map(PartitionId::events).zip(roles.iter().copied()).collect();
-            let expected: Vec<_> = expected.iter().copied().map(PartitionId::events).collect();
-            assert_eq!(leaderless(&roles), expected, "{roles:?}");
-        };
-        check(&[leader, None], &[]);
-        check(&[leader, Some(Role::Failed)], &[]);
-        check(&[Some(Role::Failed), Some(Role::Failed)], &[0, 1]);
-        check(&[leader, Some(Role::Unknown), Some(Role::LeaseExpired { term: 1 })], &[1, 2]);
+    fn node_is_ready_while_any_partition_has_a_leader() {
+        let unavailable = [Role::Failed, Role::Unknown, Role::LeaseExpired { term: 1 }].map(Some);
+        assert!(!has_leader(unavailable));
+        for available in [Some(Role::Leader { term: 1 }), None] {
+            assert!(has_leader(unavailable.into_iter().chain([available])), "{available:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn startup_waits_for_a_partition_only_while_it_makes_progress() {
+        for (stalls_at, expected) in [(3, false), (10, true)] {
+            let applied = Cell::new(0);
+            let is_behind = || {
+                applied.set(stalls_at.min(applied.get() + 1));
+                ready(applied.get() < 5)
+            };
+            assert_eq!(wait_while_progressing(is_behind, || applied.get()).await, expected);
+            assert_eq!(applied.get(), stalls_at.min(5));
+        }
     }
 }
