@@ -1,6 +1,6 @@
 //! `fanfare log accept-loss`, which repairs a damaged partition that has no other replica.
 
-use std::path::PathBuf;
+use std::{fs, path::PathBuf};
 
 use anyhow::{Context, bail};
 use fanfare_log::Store;
@@ -79,14 +79,15 @@ impl AcceptLossArguments {
 fn repair(store: &Store, id: PartitionId, accept: bool) -> anyhow::Result<()> {
     let found = inspect_damage(store, id)?;
     if found.is_empty() {
-        println!("Partition {id}: every entry is readable ({} events); nothing is lost.", found.kept_events);
+        let has_quarantine = fs::read_dir(&found.quarantine).is_ok_and(|mut files| files.next().is_some());
+        println!("{}", describe_intact(id, &found, has_quarantine)?);
         return Ok(());
     }
     print!("{}", format_report(id, &found));
     if let Some(members) = &found.members {
         bail!(
-            "nothing was changed: partition {id} has had other replicas ({members}), which hold the lost \
-                 data. Remove this replica and add a new one on this node, which copies the data from the others"
+            "nothing was changed: partition {id} has had other replicas ({members}). Start the node, and it \
+             rebuilds this replica from them"
         );
     }
     if !accept {
@@ -103,6 +104,21 @@ fn repair(store: &Store, id: PartitionId, accept: bool) -> anyhow::Result<()> {
     }
     println!("Done. The damaged files are kept in {}. Start the node again.", found.quarantine.display());
     Ok(())
+}
+
+/// Describes a log without damage. If the partition has files in quarantine, events may be missing nonetheless.
+fn describe_intact(id: PartitionId, report: &DamageReport, has_quarantine: bool) -> anyhow::Result<String> {
+    let (events, quarantine) = (report.kept_events, report.quarantine.display());
+    let readable = format!("Partition {id}: every entry is readable ({events} events)");
+    match (has_quarantine, &report.members) {
+        (false, _) => Ok(format!("{readable}; nothing is lost.")),
+        (true, None) => Ok(format!("{readable}. The files from an earlier loss are in {quarantine}.")),
+        (true, Some(members)) => bail!(
+            "nothing was changed: this replica of partition {id} was damaged, and its earlier files are in \
+             {quarantine}. It now has {events} events and may be incomplete. Start all nodes, so that it is rebuilt \
+             from the other replicas ({members}). If the partition still has no leader, restore a backup"
+        ),
+    }
 }
 
 /// Formats the report with one line for each loss and one for the remaining events.
@@ -178,6 +194,28 @@ mod tests {
             assert!(text.contains(words), "{words:?} in {text}");
         }
         assert!(!text.contains("inconsistent"), "{text}");
+    }
+
+    #[test]
+    fn quarantined_data_is_never_reported_as_nothing_lost() {
+        let describe = |members: Option<&str>, has_quarantine| {
+            let report = DamageReport {
+                ranges: Vec::new(),
+                state_loss: None,
+                unfinished: false,
+                kept_events: 0,
+                next_offset: fanfare_model::Offset(0),
+                quarantine: "/d/quarantine/events-0".into(),
+                members: members.map(str::to_owned),
+            };
+            describe_intact(PartitionId::events(0), &report, has_quarantine)
+        };
+        assert!(describe(None, false).unwrap().contains("nothing is lost"));
+        for text in
+            [describe(None, true).unwrap(), describe(Some("replica 3"), true).unwrap_err().to_string()]
+        {
+            assert!(text.contains("/d/quarantine/events-0") && !text.contains("nothing is lost"), "{text}");
+        }
     }
 
     #[test]
