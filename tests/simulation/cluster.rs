@@ -312,7 +312,10 @@ impl Cluster {
                 let placed = cluster.replicas.iter().filter(|placed| placed.partition == id);
                 let placed: BTreeSet<ReplicaId> = placed.map(|placed| placed.id).collect();
                 let partition = node.directory.local(id)?;
-                ensure!(partition.damage().is_none(), "node {number}: {id} is damaged");
+                ensure!(
+                    partition.damage().is_none() && partition.is_intact(),
+                    "node {number}: {id} is damaged"
+                );
                 let members = partition.members();
                 let is_settled = members.voters == placed && members.learners.is_empty();
                 ensure!(is_settled, "node {number}: {id} has {members:?}, not {placed:?}");

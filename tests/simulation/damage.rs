@@ -34,10 +34,9 @@ pub(crate) fn flip(disk: &MemoryFileSystem, rng: &SharedRng, last_end: &End) -> 
     Some(partition)
 }
 
-/// Corrupts the header of a random event partition's newest segment, which the node detects at startup. Returns the
+/// Corrupts the header of an event partition's newest segment, which the node detects at startup. Returns the
 /// partition, or `None` if nothing has been written to it yet.
-pub(crate) fn break_newest(disk: &MemoryFileSystem, rng: &SharedRng) -> Option<u16> {
-    let partition = u16::try_from(rng.below(PARTITIONS.into())).expect("few partitions");
+pub(crate) fn break_newest(disk: &MemoryFileSystem, rng: &SharedRng, partition: u16) -> Option<u16> {
     let is_begun = |path: &PathBuf| {
         let content = disk.content(path).expect("a file has content");
         // A preallocated segment is all zeros.

@@ -14,6 +14,7 @@ use fanfare_log::RollPolicy;
 use fanfare_model::{BrokerId, Timestamp};
 use fanfare_raft::{
     Group, GroupId, GroupMembership, GroupOptions, Host, LeadershipError, Member, ReplicaId, Role,
+    reset_replica,
 };
 use tokio::{sync::watch, time};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -114,12 +115,26 @@ struct Shared {
 impl Catalog {
     /// Opens the catalog, and waits until the group has a leader and all acknowledged changes are applied locally. In a
     /// cluster, this waits for a quorum. `storage` holds the stored view, which is rebuilt if it is missing, stale or
-    /// corrupt.
+    /// corrupt. In a cluster, a damaged log is rebuilt from the other nodes.
     ///
     /// # Errors
     /// Fails if the log or the group cannot be opened, re-encryption fails, a single node does not become leader in
     /// time, `storage` is not writable, or this node cannot be registered.
     pub async fn open(host: &Host, storage: ViewStorage, options: CatalogOptions) -> Result<Self, OpenError> {
+        let open = || Box::pin(Self::try_open(host, storage.clone(), options.clone()));
+        let damage = match open().await {
+            Err(error) if error.is_damage() => error,
+            opened => return opened,
+        };
+        if !reset_replica(host, GROUP).await.map_err(OpenError::Group)? {
+            return Err(damage);
+        }
+        let error = &damage as &dyn std::error::Error;
+        tracing::warn!(error, "the catalog's replica is damaged; moved its files to quarantine");
+        open().await
+    }
+
+    async fn try_open(host: &Host, storage: ViewStorage, options: CatalogOptions) -> Result<Self, OpenError> {
         let environment = host.environment().clone();
         let identity = host.store().identity();
         let replica = ReplicaId(identity.node);
@@ -314,6 +329,16 @@ impl Catalog {
         self.shared.changes.group.offer_leadership(ReplicaId(to.0)).await
     }
 
+    /// See [`Group::scrub`].
+    pub async fn scrub(&self, bytes_per_second: u32) {
+        self.shared.changes.group.scrub(bytes_per_second).await;
+    }
+
+    /// See [`Group::hand_over_if_damaged`].
+    pub async fn hand_over_if_damaged(&self) {
+        self.shared.changes.group.hand_over_if_damaged().await;
+    }
+
     /// Subscribes to this node's role in the catalog's group.
     #[must_use]
     pub fn role(&self) -> watch::Receiver<Role> {
@@ -368,16 +393,17 @@ async fn open_group(
         snapshot_entries: options.snapshot_entries,
     };
     let group = Group::open(host, GROUP, replica, log, machine, options).await.map_err(OpenError::Group)?;
-    let failed = || OpenError::Failed { reason: failure_of(&group) };
-    if initial_members.iter().any(|member| member.replica == replica) {
-        group.initialize(initial_members).await.map_err(|_| failed())?;
+    if initial_members.iter().any(|member| member.replica == replica)
+        && group.initialize(initial_members).await.is_err()
+    {
+        return Err(close_failed(&group).await);
     }
     let mut role = group.role();
     loop {
         let decided =
             role.wait_for(|role| matches!(role, Role::Leader { .. } | Role::Follower { .. } | Role::Failed));
         match time::timeout(LEADER_WAIT, decided).await.map(|role| role.map(|role| *role)) {
-            Ok(Ok(Role::Failed) | Err(_)) => return Err(failed()),
+            Ok(Ok(Role::Failed) | Err(_)) => return Err(close_failed(&group).await),
             // A leader has applied the first entry of its term, and therefore all earlier entries.
             Ok(Ok(_)) if group.ensure_linearizable().await.is_ok() => return Ok(group),
             Ok(Ok(_)) => time::sleep(RETRY).await,
@@ -389,10 +415,12 @@ async fn open_group(
     }
 }
 
-fn failure_of(group: &Group<Machine>) -> String {
-    match group.failure() {
-        Some(failure) => format!("{failure}; {}", failure.remedy()),
-        None => "see the node's log for the cause".to_owned(),
+/// Shuts down a group that failed during startup, and returns the error to report.
+async fn close_failed(group: &Group<Machine>) -> OpenError {
+    group.shutdown().await;
+    match group.failure().cloned() {
+        Some(failure) => OpenError::Failed(failure),
+        None => OpenError::Stopped,
     }
 }
 

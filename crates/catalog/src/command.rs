@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use fanfare_model::{
-    AccountId, BrokerId, Compatibility, KeyId, PartitionId, ReplicaId, Secret, SinkId, StartAt, Stream,
-    SubscriptionId, Timestamp,
+    AccountId, BrokerId, Compatibility, KeyId, PartitionId, Secret, SinkId, StartAt, Stream, SubscriptionId,
+    Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -158,12 +158,6 @@ pub(crate) enum Change {
         /// The address that the replacement will listen on.
         address: String,
     },
-    /// Replaces a partition replica that a node has lost.
-    ReplaceReplica {
-        partition: PartitionId,
-        broker: BrokerId,
-        lost: ReplicaId,
-    },
     /// Records that the replacement node with this ID has joined.
     JoinBroker {
         broker: BrokerId,
@@ -210,10 +204,7 @@ impl Change {
                 .map(|partition| stream_feature(partition.stream))
                 .max_by_key(|feature| feature.version())
                 .unwrap_or(Feature::Baseline),
-            Self::ReplaceReplica { partition, .. }
-            | Self::Cluster(ClusterChange::PreferLeader { partition, .. }) => {
-                stream_feature(partition.stream)
-            }
+            Self::Cluster(ClusterChange::PreferLeader { partition, .. }) => stream_feature(partition.stream),
             Self::CreateAccount(_)
             | Self::DeleteAccount { .. }
             | Self::Bootstrap { .. }

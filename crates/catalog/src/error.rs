@@ -115,9 +115,10 @@ pub enum OpenError {
     Log(#[source] fanfare_log::OpenError),
     #[error("re-encrypt the catalog's files")]
     Reencryption(#[source] io::Error),
-    /// The group failed during startup. `reason` gives the cause and the remedy, or refers to the node's log.
-    #[error("open the catalog: its Raft group failed: {reason}")]
-    Failed { reason: String },
+    #[error("open the catalog: its Raft group failed: {0}; {remedy}", remedy = .0.remedy())]
+    Failed(fanfare_raft::GroupFailure),
+    #[error("open the catalog: its Raft group failed; see the node's log for the cause")]
+    Stopped,
     #[error("open the catalog: no leader within {waited_s} s")]
     NoLeader { waited_s: u64 },
     #[error("register this node in the catalog")]
@@ -134,4 +135,16 @@ pub enum OpenError {
         #[source]
         source: ViewStoreError,
     },
+}
+
+impl OpenError {
+    /// Returns true if the catalog's log or checkpoint is damaged.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Self::Group(error) => error.is_damage(),
+            Self::Log(error) => error.is_damage(),
+            Self::Failed(failure) => matches!(failure, fanfare_raft::GroupFailure::Damaged { .. }),
+            _ => false,
+        }
+    }
 }

@@ -185,9 +185,6 @@ impl Draft<'_> {
             Change::SeekSubscription { account, id, start } => subscriptions::seek(self, account, id, start),
             Change::RegisterBroker(broker) => self.cluster().register_broker(broker),
             Change::ReplaceBroker { broker, address } => self.cluster().replace_broker(broker, address),
-            Change::ReplaceReplica { partition, broker, lost } => {
-                self.cluster().replace_replica(partition, broker, lost)
-            }
             Change::JoinBroker { broker, incarnation } => self.cluster().join_broker(broker, incarnation),
             Change::AssignReplicas { broker, partitions } => {
                 self.cluster().assign_replicas(broker, partitions)

@@ -17,8 +17,8 @@ const ROUNDS_MIN: u32 = 3;
 /// How often a drained node checks whether it leads anything. It can still win an election at any time.
 const DRAINED_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Reclaims the partitions that this node should lead, as long as its disk is healthy. Transfers at most one per round,
-/// because each transfer briefly pauses the partition.
+/// Reclaims the partitions that this node should lead, as long as its disk and its replica are healthy. Transfers at
+/// most one per round, because each transfer briefly pauses the partition.
 pub(crate) async fn take_back(
     catalog: Catalog,
     directory: Directory,
@@ -33,7 +33,10 @@ pub(crate) async fn take_back(
             Some(Successor { partition, replica })
         };
         let is_healthy = disk() == DiskCondition::Well;
-        let followed = directory.all_local().into_iter().filter(|partition| is_healthy && follows(partition));
+        let followed = directory
+            .all_local()
+            .into_iter()
+            .filter(|partition| is_healthy && partition.is_intact() && follows(partition));
         let mut missing: Vec<_> = followed.filter_map(wanted).collect();
         rounds.retain(|known, _| missing.iter().any(|successor| successor.partition.id() == *known));
         missing.retain(|successor| {

@@ -11,7 +11,7 @@ use fanfare_partition::{
     AppendLimit, AppendLimits, Budgets, DiskCondition, Member, Partition, PartitionOptions, PartitionReplica,
     disk_reserve_bytes,
 };
-use fanfare_raft::Host;
+use fanfare_raft::{GroupId, Host, reset_replica};
 use futures_util::future::{join_all, try_join_all};
 use tokio::{sync::watch, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -96,8 +96,9 @@ impl Replicas {
             let drained = leaders::shed_leadership_when_drained(catalog_here.clone(), directory.clone());
             tasks.spawn(stop.clone().run_until_cancelled_owned(drained));
         }
+        let scrubbing = scrub::run(manager.parts.host.clone(), catalog_here.clone(), directory.clone());
         tasks.spawn(manager.run(catalog, stop.clone()));
-        tasks.spawn(stop.clone().run_until_cancelled_owned(scrub::run(directory.clone())));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(scrubbing));
         tasks.close();
         Ok(Self { catalog: catalog_here, directory, tasks, stop })
     }
@@ -245,9 +246,9 @@ impl ReplicaManager {
     async fn run(mut self, mut catalog: watch::Receiver<Arc<View>>, stop: CancellationToken) {
         loop {
             let view = catalog.borrow_and_update().clone();
+            self.reset_damaged(&view.cluster).await;
             self.follow(&view.cluster).await;
-            let is_intact = self.replace_damaged().await;
-            let is_settled = self.change_members(&view.cluster).await && is_intact;
+            let is_settled = self.change_members(&view.cluster).await;
             let pause = if is_settled { DAMAGE_INTERVAL } else { MEMBERS_INTERVAL };
             tokio::select! {
                 biased;
@@ -296,30 +297,31 @@ impl ReplicaManager {
         self.publish(cluster);
     }
 
-    /// Requests a replacement for each damaged replica. Returns `true` if no replica is damaged.
-    async fn replace_damaged(&self) -> bool {
-        let mut is_intact = true;
-        for (partition, open) in &self.open {
-            if open.partition.needs_replacement().await {
-                is_intact = false;
-                let id = open.id;
-                match self.parts.catalog.replace_replica(*partition, id).await {
-                    Ok(()) => {
-                        tracing::warn!(%partition, %id, "replica is damaged, rebuilding it from the other nodes");
-                    }
-                    Err(error) => {
-                        tracing::warn!(%partition, %id, %error, "failed to replace a damaged replica, retrying");
-                    }
-                }
+    /// Moves leadership away from damaged replicas, and closes and resets those that their group can do without.
+    /// [`Self::follow`] opens them again.
+    async fn reset_damaged(&mut self, cluster: &ClusterView) {
+        self.parts.catalog.hand_over_if_damaged().await;
+        let checks = self.open.iter().map(|(id, open)| async move {
+            open.partition.hand_over_if_damaged().await;
+            open.partition.should_reset().await.then_some(*id)
+        });
+        let damaged = join_all(checks).await;
+        for partition in damaged.into_iter().flatten() {
+            let Some(replica) = self.open.remove(&partition) else { continue };
+            tracing::warn!(%partition, "the replica is damaged; moving its files to quarantine");
+            self.publish(cluster);
+            replica.partition.shutdown().await;
+            if let Err(error) = reset_replica(&self.parts.host, GroupId::Partition(partition)).await {
+                let error = &error as &dyn std::error::Error;
+                tracing::error!(%partition, error, "failed to reset a damaged replica");
             }
         }
-        is_intact
     }
 
     /// Moves each partition that this node leads one step toward the membership in the catalog. Returns `true` if no
     /// changes remain.
     async fn change_members(&self, cluster: &ClusterView) -> bool {
-        // Groups keep their initial members until a replica is replaced.
+        // Groups keep their initial members until a node is replaced.
         if cluster.replicas.iter().all(|placed| !placed.joins) {
             return true;
         }

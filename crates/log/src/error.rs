@@ -85,6 +85,12 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// Returns true if a file is corrupt or has an unreadable sector.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Corrupt { .. } | Self::Io(Fatal { operation: "read", .. }))
+    }
+
     /// Returns a corruption error for a file that holds no events.
     pub(crate) fn corrupt(path: &Path, at: u64, what: &str) -> Self {
         Self::Corrupt {

@@ -215,17 +215,32 @@ impl Journal {
         }
     }
 
+    /// Replaces the file with a compacted copy if it can no longer be replayed.
+    pub(crate) fn scrub(&mut self) -> Result<(), Fatal> {
+        let mut bytes = vec![0; to_usize(self.end_byte)];
+        let read =
+            self.file.read_at(&mut bytes, 0).map_err(|error| Fatal::new("read", &self.path, &error).into());
+        let Err(error) = read.and_then(|_| file::read(&self.path, &bytes)) else { return Ok(()) };
+        tracing::warn!(%error, "the journal is damaged; rewriting it from memory");
+        self.compact()
+    }
+
     fn append(&mut self, record: &Record) -> Result<(), Fatal> {
         let bytes = self.frame(record);
         if self.end_byte + bytes.len() as u64 <= self.size_bytes {
             return self.write_record(&bytes);
         }
+        self.compact()?;
+        let bytes = self.frame(record);
+        self.write_record(&bytes)
+    }
+
+    fn compact(&mut self) -> Result<(), Fatal> {
         let dir = self.path.parent().unwrap_or_else(|| Path::new("/")).to_owned();
         let contents = std::mem::take(&mut self.contents);
         // The compacted journal contains all metadata and marks, so the old one does not need to be synced.
         *self = Self::write(self.environment.clone(), self.fs.clone(), &dir, self.size_bytes, contents)?;
-        let bytes = self.frame(record);
-        self.write_record(&bytes)
+        Ok(())
     }
 
     fn frame(&self, record: &Record) -> Vec<u8> {

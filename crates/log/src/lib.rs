@@ -11,7 +11,7 @@
 //! <dir>/logs/<name>/    <number>.seg: header, then frames; <number>.idx and <number>.keys: rebuildable indexes
 //! <dir>/pool/           preallocated spare segment files
 //! <dir>/files/          small files that are replaced atomically
-//! <dir>/quarantine/     corrupt or retired files, preserved unmodified
+//! <dir>/quarantine/     the files of damaged logs, preserved unmodified
 //! ```
 mod background;
 mod codec;
@@ -32,7 +32,7 @@ pub use flusher::queue::{OnCapacity, OnDurable, OnReleased};
 pub use frame::{Frame, FrameHeader, NewFrame, Payload, Position};
 pub use fs::{DirectoryLock, DiskFileSystem, File, FileSystem, MemoryFileSystem, memory};
 pub use log::{Log, state::Bounds};
-pub use repair::{DamageReport, DamagedRange, RepairHints};
+pub use repair::{DamageReport, DamagedRange, LastFrame, RepairHints};
 pub use secondary_index::{FrameStart, IndexKey, IndexKeys, KeyedFrames, Peek};
 pub use segment::{SegmentSpan, roll::RollPolicy};
 pub use store::{ClusterMember, Identity, OnFatal, Store, options::StoreOptions};

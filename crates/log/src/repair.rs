@@ -8,7 +8,7 @@
 //! After each step, the log is either fully repaired or still detectably corrupt, so an interrupted repair can be run
 //! again.
 mod files;
-mod retirement;
+mod reset;
 mod segment;
 
 use std::{
@@ -32,6 +32,7 @@ use crate::{
     },
 };
 use files::{FileContent, Quarantine, read, replace};
+pub use reset::LastFrame;
 use segment::{ReadLimits, SegmentContents, Slot};
 
 const QUARANTINE_DIR: &str = "quarantine";

@@ -240,6 +240,28 @@ impl Store {
         sealed_file::load(&*shared.fs, &shared.dir.join(FILES_DIR).join(name))
     }
 
+    /// Durably removes a small file, which must exist. Blocking.
+    pub fn remove_file(&self, name: &str) -> Result<(), Fatal> {
+        assert_path_safe(name);
+        let shared = &self.handle.shared;
+        shared.usable()?;
+        let dir = shared.dir.join(FILES_DIR);
+        let path = dir.join(name);
+        let removed = shared.fs.remove(&path).and_then(|()| shared.fs.sync_dir(&dir));
+        removed
+            .map_err(|error| Fatal::new("remove", &path, &error))
+            .inspect_err(|fatal| shared.fatal.set(fatal.clone()))
+    }
+
+    /// Verifies the journal file, and rewrites it from memory if it is damaged. Otherwise the next startup would fail.
+    /// Blocking.
+    pub fn scrub_journal(&self) -> Result<(), Fatal> {
+        let shared = &self.handle.shared;
+        shared.usable()?;
+        let scrubbed = shared.journal.lock().scrub();
+        scrubbed.inspect_err(|fatal| shared.fatal.set(fatal.clone()))
+    }
+
     /// Returns the free space on the data directory's file system, or 0 if it cannot be determined.
     pub fn free_bytes(&self) -> u64 {
         self.handle.shared.free_bytes()

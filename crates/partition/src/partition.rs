@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, ops::Range, sync::Arc};
 use fanfare_model::{
     AccountId, EventIdHash, Offset, PartitionId, ReplicaId, StartAt, SubscriptionId, Timestamp,
 };
-use fanfare_raft::{Group, GroupFailure, GroupMembership, LeaderLease, LeadershipError, Member, Role};
+use fanfare_raft::{Group, GroupMembership, LeaderLease, LeadershipError, Member, Role};
 use tokio::{
     sync::watch,
     time::{Duration, timeout},
@@ -102,8 +102,6 @@ struct UnavailablePartition {
     detail: String,
     /// Damaged offsets; empty if they are unknown.
     offsets: Range<Offset>,
-    /// True if the damage is limited to local files and other replicas have the lost data.
-    is_replaceable: bool,
     role: watch::Sender<Role>,
     positions: watch::Sender<Positions>,
     attachment_changes: watch::Sender<u64>,
@@ -257,25 +255,33 @@ impl Partition {
         (*self.role().borrow() == Role::Failed).then(|| open.reader.group_failure())
     }
 
-    /// Reads the sealed segments once at `bytes_per_second`, to detect corruption in rarely read data while other
-    /// replicas are still intact. Stops at the first corruption.
+    /// See [`Group::scrub`].
     pub async fn scrub(&self, bytes_per_second: u32) {
         if let Ok(open) = self.open_backing() {
-            open.reader.scrub(bytes_per_second).await;
+            open.group.scrub(bytes_per_second).await;
         }
     }
 
-    /// Returns true if this replica is damaged and can be rebuilt from the other replicas. If this
-    /// replica is open, all other voters must also be reachable.
-    pub async fn needs_replacement(&self) -> bool {
-        let open = match self.open_backing() {
-            Ok(open) => open,
-            Err(unavailable) => return unavailable.is_replaceable,
-        };
-        let group = &open.group;
-        let has_failed = matches!(group.failure(), Some(GroupFailure::Damaged { .. }));
-        let is_damaged = has_failed || group.log().damage().is_some();
-        is_damaged && group.members().voters.len() > 1 && group.other_voters_respond().await
+    /// Returns true if no damage has been found in this replica's log, and it is not being rebuilt.
+    #[must_use]
+    pub fn is_intact(&self) -> bool {
+        self.open_backing()
+            .is_ok_and(|open| open.group.log().damage().is_none() && !open.group.is_rebuilding())
+    }
+
+    /// See [`Group::hand_over_if_damaged`].
+    pub async fn hand_over_if_damaged(&self) {
+        if let Ok(open) = self.open_backing() {
+            open.group.hand_over_if_damaged().await;
+        }
+    }
+
+    /// See [`Group::should_reset`].
+    pub async fn should_reset(&self) -> bool {
+        match self.open_backing() {
+            Ok(open) => open.group.should_reset().await,
+            Err(_) => false,
+        }
     }
 
     /// Returns the timestamp that an event appended now would get, or zero if the partition is unavailable. Use this

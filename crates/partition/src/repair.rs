@@ -26,7 +26,7 @@ pub struct DamageReport {
     /// The directory in which the damaged files are preserved.
     pub quarantine: PathBuf,
     /// Describes the group's members if it has had other replicas. They have the lost data, so this replica must be
-    /// replaced instead of accepting the loss.
+    /// rebuilt instead of accepting the loss.
     pub members: Option<String>,
 }
 

@@ -46,6 +46,8 @@ pub(crate) fn engine_config(group: GroupId, timing: Timing) -> Result<Arc<Config
         enable_elect: false,
         // A restarted leader must win a new election, because its in-memory state for the previous term is gone.
         enable_leader_restore: Some(false),
+        // A follower that was reset has lost entries that it acknowledged, and the leader must send them again.
+        allow_log_reversion: Some(true),
         ..Config::default()
     };
     config.validate().map(Arc::new)

@@ -26,6 +26,16 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// Returns true if the replica's own files are damaged, so that [`reset_replica`](crate::reset_replica) helps.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Log { source, .. } => source.is_damage(),
+            Self::Unusable { failure, .. } => matches!(failure, GroupFailure::Damaged { .. }),
+            Self::Group { .. } => false,
+        }
+    }
+
     pub(crate) fn unusable(group: GroupId, failure: GroupFailure, bounds: &Bounds) -> Self {
         Self::Unusable { group, failure, offsets: bounds.start_offset..bounds.next_offset }
     }

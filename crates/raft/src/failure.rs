@@ -66,7 +66,7 @@ impl GroupFailure {
     pub fn remedy(&self) -> &'static str {
         match self {
             Self::Damaged { .. } => {
-                "remove this replica so that its peers rebuild it, or restore the directory from a backup"
+                "a cluster rebuilds the replica from its peers; on a single node, restore the directory from a backup"
             }
             Self::Diverged { .. } | Self::AppliedTruncated { .. } => {
                 "keep the directory for investigation, then remove this replica and create a new one on this node"

@@ -3,7 +3,7 @@
 //! - All handles of a group share one [`replica`], which is opened with [`options`].
 //! - A write is a [`proposal`]. A linearizable read waits for a [`read_index`].
 //! - [`role`] identifies the leader, [`lease`] limits how long it may act, and [`hand_over`] transfers leadership.
-//! - [`member_change`] adds and removes replicas.
+//! - [`member_change`] adds and removes replicas, and [`damage`] decides when one is rebuilt.
 
 pub(crate) mod options;
 pub(crate) mod replica;
@@ -15,6 +15,7 @@ pub(crate) mod hand_over;
 pub(crate) mod lease;
 pub(crate) mod role;
 
+pub(crate) mod damage;
 pub(crate) mod member_change;
 
 use std::{
@@ -232,10 +233,29 @@ impl<S: StateMachine> Group<S> {
         self.replica.members()
     }
 
-    /// Returns true if every other voter is currently reachable, so that the group can continue without this replica.
-    /// Takes at most one second.
-    pub async fn other_voters_respond(&self) -> bool {
-        self.replica.calls.other_voters_respond(&self.replica.members().voters).await
+    /// Reads the log once at `bytes_per_second`, to detect corruption in rarely read entries while other replicas are
+    /// still intact. Stops at the first corruption, which [`Log::damage`] then reports.
+    pub async fn scrub(&self, bytes_per_second: u32) {
+        self.replica.scrub(bytes_per_second).await;
+    }
+
+    /// Returns true if this replica was reset and has not yet received all the entries that it had before.
+    #[must_use]
+    pub fn is_rebuilding(&self) -> bool {
+        self.replica.vote_floor.get().is_some()
+    }
+
+    /// If this replica is the leader and its log is damaged, transfers leadership to an intact voter if there is one.
+    /// A damaged leader cannot bring other replicas up to date. Call this periodically.
+    pub async fn hand_over_if_damaged(&self) {
+        self.replica.hand_over_if_damaged().await;
+    }
+
+    /// Returns true if this replica is damaged and should now be shut down, [reset](crate::reset_replica) and opened
+    /// again. A replica that still runs is kept until the other voters form a quorum with an intact leader. Takes at
+    /// most one second.
+    pub async fn should_reset(&self) -> bool {
+        self.replica.should_reset().await
     }
 
     /// Performs the next step towards the `wanted` membership, if this replica is the leader.

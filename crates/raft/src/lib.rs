@@ -54,6 +54,7 @@ pub use self::{
     storage::{
         compaction::Compaction,
         repair::{GroupDamage, Repair, RepairError},
+        reset::reset_replica,
     },
     transport::{
         inbox::{ForwardedRequest, Inbox},

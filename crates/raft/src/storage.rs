@@ -3,7 +3,8 @@
 //! - [`log_storage`] stores entries and votes in the log. [`members`] records whether the group ever had other members.
 //! - [`apply`] feeds committed entries to the state machine, and [`checkpoint_task`] saves it in a [`checkpoint`].
 //! - At startup, [`recovery`] loads the checkpoint, and a sole voter applies the later entries through [`replay`].
-//! - [`compaction`] and [`repair`] rewrite the files of a group that is not open.
+//! - [`compaction`], [`repair`] and [`reset`] rewrite the files of a group that is not open. After a reset, the
+//!   [`vote_floor`] stands in for the discarded log in elections.
 
 pub(crate) mod log_storage;
 pub(crate) mod members;
@@ -17,3 +18,5 @@ pub(crate) mod replay;
 
 pub(crate) mod compaction;
 pub(crate) mod repair;
+pub(crate) mod reset;
+pub(crate) mod vote_floor;

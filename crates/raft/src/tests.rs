@@ -8,6 +8,7 @@ mod group_of_one;
 mod leadership;
 mod ledger;
 mod node;
+mod rebuild;
 mod recovery;
 mod repair;
 mod store_suite;

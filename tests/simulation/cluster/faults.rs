@@ -110,7 +110,7 @@ impl Fault {
             Self::FailedCall => "a disk operation failed with EIO",
             Self::FullDisk => "a full disk failed a write or a publish",
             Self::SlowDisk => "a slow disk delayed an acknowledgement by more than a heartbeat",
-            Self::Damage => "a damaged replica was replaced automatically",
+            Self::Damage => "a damaged replica was rebuilt automatically",
         }
     }
 

@@ -1,7 +1,7 @@
 //! Changes to cluster membership and replica placement.
 
 use fanfare_log::Identity;
-use fanfare_model::{BrokerId, PartitionId, ReplicaId};
+use fanfare_model::{BrokerId, PartitionId};
 
 use super::Catalog;
 use crate::{
@@ -35,11 +35,6 @@ impl Catalog {
     /// Fails if `broker` does not exist, or another node uses `address`.
     pub async fn replace_broker(&self, broker: BrokerId, address: &str) -> Result<Broker, ChangeError> {
         self.change(Change::ReplaceBroker { broker, address: address.to_owned() }).await?.broker()
-    }
-
-    /// Replaces this node's corrupt replica `lost` with an empty one, which then catches up from the partition leader.
-    pub async fn replace_replica(&self, partition: PartitionId, lost: ReplicaId) -> Result<(), ChangeError> {
-        self.change(Change::ReplaceReplica { partition, broker: self.broker(), lost }).await.map(drop)
     }
 
     /// Registers this node as an initial member or as a replacement, once per data directory.

@@ -1,6 +1,7 @@
 //! Tests of the catalog with a real Raft group, an in-memory log and an on-disk view.
 
 mod changes;
+mod rebuild;
 mod starts;
 
 use std::{fs, io, path::Path, sync::atomic::AtomicU64};

@@ -80,24 +80,6 @@ impl ClusterDraft<'_> {
         Ok(Object::Broker(new))
     }
 
-    /// Replaces the replica `lost` with a new one. Idempotent.
-    pub(super) fn replace_replica(
-        &mut self,
-        partition: PartitionId,
-        broker: BrokerId,
-        lost: ReplicaId,
-    ) -> Result<Object, ChangeError> {
-        let Ok(position) = self.cluster.find(partition, broker) else {
-            return Err(ChangeError::NotFound { kind: ObjectKind::Broker, name: broker.to_string() });
-        };
-        if self.cluster.replicas[position].id == lost {
-            let id = ReplicaId(self.index);
-            let placed = &mut self.edit().replicas[position];
-            *placed = PlacedReplica { id, joins: true, ..*placed };
-        }
-        Ok(Object::Nothing)
-    }
-
     /// Binds the node ID to one data directory, so that an empty directory can never claim it again.
     pub(super) fn join_broker(&mut self, id: BrokerId, incarnation: [u8; 16]) -> Result<Object, ChangeError> {
         match self.cluster.brokers.get(&id) {

@@ -49,8 +49,8 @@ impl Log {
             let before = next;
             let mut scanner = HeaderScanner::new(range.file.clone(), range.start, range.end_byte);
             while scanner.next_index() < end_index {
-                let frame = scanner.next(&prefix_bytes).map_err(|error| error.read_error(&range.path))?;
-                let Some((header, prefix)) = frame else { break };
+                let frame = scanner.next(&prefix_bytes).map_err(|error| error.read_error(&range.path));
+                let Some((header, prefix)) = self.record_read_error(frame)? else { break };
                 // The scan starts at a sparse index entry, up to 256 frames before the first requested frame.
                 if header.position.index < next {
                     continue;

@@ -165,7 +165,7 @@ impl Log {
     }
 
     fn read_all(&self, indexes: Range<u64>, bytes_max: u64) -> Result<Option<KeyedFrames>, ReadError> {
-        let frames = self.log.read(indexes.start, indexes.end, bytes_max)?;
+        let frames = self.read(indexes.start, indexes.end, bytes_max)?;
         let next = frames.last().map(|frame| FrameStart {
             index: frame.header.position.index + 1,
             base_offset: frame.header.end_offset(),

@@ -1,13 +1,14 @@
 //! Corruption tests. Corruption must be reported, or treated as a torn tail if it is above the sync mark. Reads must
 //! never return incorrect data.
 use std::{
+    ops::ControlFlow,
     path::{Path, PathBuf},
     sync::{Arc, mpsc},
     time::{Duration, Instant},
 };
 
 use fanfare_environment::{Environment, ManualClock};
-use fanfare_log::{FileSystem, Frame, MemoryFileSystem, OpenError, ReadError, Store, memory::Keep};
+use fanfare_log::{FileSystem, Frame, LastFrame, MemoryFileSystem, OpenError, ReadError, memory::Keep};
 
 use crate::support::{
     LOG, REPLICA, append, append_range, frame, open, open_in, open_store, options, read_all, roll, wait,
@@ -382,45 +383,98 @@ fn sync_mark_survives_a_process_kill_after_ten_milliseconds() {
     drop((store, log));
 }
 
-/// Releases the log unless it belongs to `replica`, and waits for the release to finish.
-fn release(store: &Store, replica: u64) {
-    let (released, is_released) = mpsc::sync_channel(1);
-    store.release_other_log(
-        LOG,
-        replica,
-        Box::new(move || released.send(()).expect("the test is still waiting")),
-    );
-    is_released.recv_timeout(DEADLINE).expect("the log is released");
+fn oldest_segment(fs: &MemoryFileSystem) -> PathBuf {
+    let oldest = fs.paths().into_iter().find(|path| path.extension().is_some_and(|kind| kind == "seg"));
+    oldest.expect("a log with frames has a segment")
 }
 
 #[test]
-fn corrupt_log_can_be_replaced_while_the_store_is_open() {
+fn corrupt_log_can_be_reset_while_the_store_is_open() {
     let fs = MemoryFileSystem::default();
     let (store, damaged) = open(&fs).expect("open");
     damaged.start_index(crate::secondary_index::KEYS).expect("the indexer starts");
-    append_range(&damaged, 1..24, 1, 150);
-    let oldest = fs.paths().into_iter().find(|path| path.extension().is_some_and(|kind| kind == "seg"));
+    wait(|done| damaged.save_vote(b"vote".to_vec(), done)).expect("vote");
+    append_range(&damaged, 1..25, 1, 150);
     assert_eq!(damaged.damage(), None);
-    fs.flip(&oldest.expect("a log with frames has a segment"), 700, 1);
+    fs.flip(&oldest_segment(&fs), 700, 1);
     assert!(matches!(damaged.read(1, 5, u64::MAX), Err(ReadError::Corrupt { .. })));
     assert!(damaged.damage().is_some_and(|damage| damage.contains("checksum")), "{:?}", damaged.damage());
 
-    release(&store, REPLICA);
-    append_range(&damaged, 24..25, 1, 150);
-    store.retire_log(LOG).expect_err("the log is in use");
-    release(&store, REPLICA + 1);
-    store.retire_log(LOG).expect("the log is no longer in use");
-    append(&damaged, vec![frame(25, 1, 10)]).expect_err("the log is retired");
+    store.reset_log(LOG).expect_err("the log is in use");
+    let (released, is_released) = mpsc::sync_channel(1);
+    store.release_log(LOG, Box::new(move || released.send(()).expect("the test is still waiting")));
+    is_released.recv_timeout(DEADLINE).expect("the log is released");
+    assert_eq!(store.last_frame(LOG), LastFrame::Known(damaged.bounds().last));
+    store.reset_log(LOG).expect("the log is no longer in use");
+    append(&damaged, vec![frame(25, 1, 10)]).expect_err("the log is released");
     assert_eq!(damaged.read(20, 25, u64::MAX).expect("intact frames").len(), 5, "readers keep their files");
 
-    let other = store.open_log(LOG, REPLICA + 1, roll()).expect("the name is free");
-    assert_eq!(other.bounds().last, None);
-    append_range(&other, 1..30, 2, 150);
-    let frames = read_all(&other);
+    let empty = store.open_log(LOG, REPLICA, roll()).expect("open after the reset");
+    assert_eq!((empty.bounds().last, empty.vote()), (None, Some(b"vote".to_vec())));
+    append_range(&empty, 1..30, 2, 150);
+    let frames = read_all(&empty);
     store.close();
-    drop((store, damaged, other));
-    let store = open_store(&fs).expect("open again");
-    let other = store.open_log(LOG, REPLICA + 1, roll()).expect("open again");
-    assert_eq!(read_all(&other), frames);
+    drop((store, damaged, empty));
+    let (_store, log) = open(&fs).expect("open again");
+    assert_eq!(read_all(&log), frames);
     assert!(fs.paths().iter().any(|path| path.to_string_lossy().contains("quarantine")));
+}
+
+#[test]
+fn last_frame_of_a_corrupt_log_is_never_underestimated() {
+    for is_clean in [true, false] {
+        let fs = MemoryFileSystem::default();
+        let store = open_in(&crate::support::frozen_clock(), &fs, options()).expect("open");
+        let log = store.open_log(LOG, REPLICA, roll()).expect("open");
+        append_range(&log, 1..4, 1, 100);
+        // A vote syncs the mark. The clock is frozen, so after a crash the later frames are above the mark.
+        wait(|done| log.save_vote(b"vote".to_vec(), done)).expect("vote");
+        append_range(&log, 4..7, 2, 100);
+        if is_clean {
+            store.close();
+        }
+        let (fs, last) = (copy(&fs), log.bounds().last);
+        let mut found = Vec::new();
+        for at in (16..log.bounds().bytes).step_by(7) {
+            let fs = copy(&fs);
+            fs.flip(&newest_segment(&fs), at, 1);
+            let store = open_store(&fs).expect("open");
+            if store.open_log(LOG, REPLICA, roll()).is_err() {
+                found.push(store.last_frame(LOG));
+            }
+        }
+        let expected =
+            [LastFrame::Known(last), if is_clean { LastFrame::Index(6) } else { LastFrame::Unknown }];
+        assert!(found.iter().all(|found| expected.contains(found)), "clean: {is_clean}, {found:?}");
+        assert!(expected.iter().all(|expected| found.contains(expected)), "clean: {is_clean}, {found:?}");
+    }
+}
+
+#[test]
+fn header_scans_and_unindexed_lookups_record_damage() {
+    for is_scan in [true, false] {
+        let fs = MemoryFileSystem::default();
+        let (_store, log) = open(&fs).expect("open");
+        append_range(&log, 1..25, 1, 150);
+        fs.fail_reads(&oldest_segment(&fs), 0..u64::MAX);
+        let failed = if is_scan {
+            log.scan_headers(1..25, |_| 0, |_, _| ControlFlow::Continue(())).is_err()
+        } else {
+            log.read_keyed(fanfare_log::IndexKey(1), 1..25, u64::MAX).is_err()
+        };
+        assert!(failed && log.damage().is_some(), "scan: {is_scan}");
+    }
+}
+
+#[test]
+fn scrub_rewrites_a_corrupt_journal() {
+    let fs = MemoryFileSystem::default();
+    let (store, log) = open(&fs).expect("open");
+    wait(|done| log.save_vote(b"vote".to_vec(), done)).expect("vote");
+    append_range(&log, 1..4, 1, 100);
+    fs.flip(Path::new("/data/journal"), 70, 1);
+    assert!(matches!(open_store(&copy(&fs)), Err(OpenError::Corrupt { .. })));
+    store.scrub_journal().expect("scrub");
+    let (_store, log) = open(&copy(&fs)).expect("the journal is intact again");
+    assert_eq!((log.vote(), read_all(&log).len()), (Some(b"vote".to_vec()), 3));
 }

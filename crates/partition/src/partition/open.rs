@@ -1,12 +1,13 @@
-//! Opens a partition's log and Raft group and starts its writer. A damaged partition opens as unavailable.
+//! Opens a partition's log and Raft group and starts its writer. A damaged replica is reset if it has
+//! peers, and otherwise opens as unavailable.
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use fanfare_log::{Log, RollPolicy, Store};
 use fanfare_model::{Offset, PartitionId, ReplicaId, Stream};
-use fanfare_raft::{Group, GroupFailure, GroupId, GroupOptions, Host, Member, Repair, Role};
+use fanfare_raft::{Group, GroupFailure, GroupId, GroupOptions, Host, Member, Role, reset_replica};
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{mpsc, watch},
     time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -40,7 +41,7 @@ const QUEUE_BATCHES_MAX: usize = 16_384;
 const ROLL_SHARE_OF_RETENTION: u64 = 24;
 const ROLL_AGE_MS_MIN: u64 = 10 * 60 * 1_000;
 /// The remedy to report when other nodes have replicas of the partition.
-const REPLACED: &str = "It will be replaced by a new replica, rebuilt from the other nodes";
+const REBUILT: &str = "The replica will be rebuilt from the other nodes. Until then, use another node";
 const FIRST_LEADER_WAIT: Duration = Duration::from_secs(2);
 
 /// One replica of a partition, and the members of its group.
@@ -83,8 +84,8 @@ enum Failure {
 impl Partition {
     /// Opens or creates a replica, without waiting for a leader. Rejects a log that belongs to another replica.
     ///
-    /// If the log or checkpoint is damaged, the partition opens as unavailable. Appends then fail with `Damaged`, and
-    /// reads fail with `DataLoss`, which describes the remedy.
+    /// If the log or checkpoint is damaged, a replica that has peers is reset and rebuilt from them. Any other opens as
+    /// unavailable. Appends then fail with `Damaged`, and reads fail with `DataLoss`, which describes the remedy.
     ///
     /// # Errors
     /// If the log or group cannot be opened for a reason other than damage, such as a full disk.
@@ -99,6 +100,31 @@ impl Partition {
         tasks: TaskTracker,
     ) -> Result<Self, OpenError> {
         let id = replica.partition;
+        let open =
+            || Box::pin(Self::try_open(replica.clone(), host, options.clone(), budgets, tasks.clone()));
+        let mut opened = open().await;
+        if let Err(Failure::Damaged(Damage { detail, remedy: None, .. })) = &opened {
+            let reset = reset_replica(host, GroupId::Partition(id)).await;
+            if reset.map_err(|source| OpenError::Group { partition: id, source })? {
+                tracing::warn!(partition = %id, detail, "the replica is damaged; moved its files to quarantine");
+                opened = open().await;
+            }
+        }
+        match opened {
+            Ok(partition) => Ok(partition),
+            Err(Failure::Damaged(damage)) => Ok(Self::unavailable(id, host.store(), damage)),
+            Err(Failure::Error(error)) => Err(error),
+        }
+    }
+
+    async fn try_open(
+        replica: PartitionReplica,
+        host: &Host,
+        options: PartitionOptions,
+        budgets: &Budgets,
+        tasks: TaskTracker,
+    ) -> Result<Self, Failure> {
+        let id = replica.partition;
         let store = host.store();
         let environment = host.environment();
         let hash_seed = HashSeed::new(environment.random().as_ref());
@@ -111,11 +137,7 @@ impl Partition {
         });
         let (positions, attachment_changes) = (machine.watch_positions(), machine.watch_attachment_changes());
         let has_others = replica.initial_members.len() != 1;
-        let group = match open_group(replica, host, &options, machine).await {
-            Ok(group) => group,
-            Err(Failure::Damaged(damage)) => return Ok(Self::unavailable(id, store, damage, has_others)),
-            Err(Failure::Error(error)) => return Err(error),
-        };
+        let group = open_group(replica, host, &options, machine).await?;
         let admission = Arc::new(Admission::new(budget.clone()));
         let newest = group.read(Machine::last_time);
         let append_clock = Arc::new(AppendClock::new(id, environment.clone(), group.role(), newest));
@@ -165,7 +187,7 @@ impl Partition {
             has_labels: options.labels.is_some(),
             environment: environment.clone(),
             budget,
-            operator_hint: operator_hint(id, store),
+            operator_hint: if has_others { REBUILT.to_owned() } else { operator_hint(id, store) },
         };
         let open = OpenPartition {
             positions,
@@ -184,12 +206,7 @@ impl Partition {
         Ok(Self { id, backing: Backing::Open(Arc::new(open)) })
     }
 
-    /// Creates an unavailable partition. `has_others` is true if other replicas have the lost data.
-    fn unavailable(id: PartitionId, store: &Store, mut damage: Damage, has_others: bool) -> Self {
-        let is_replaceable = has_others && damage.remedy.is_none();
-        if is_replaceable {
-            damage.remedy = Some(REPLACED);
-        }
+    fn unavailable(id: PartitionId, store: &Store, damage: Damage) -> Self {
         let detail = damage.describe(id, store);
         tracing::error!(
             partition = %id,
@@ -199,7 +216,6 @@ impl Partition {
         let unavailable = UnavailablePartition {
             detail,
             offsets: damage.offsets,
-            is_replaceable,
             role: watch::Sender::new(Role::Failed),
             positions: watch::Sender::new(Positions::default()),
             attachment_changes: watch::Sender::new(0),
@@ -256,17 +272,13 @@ impl Failure {
 
 /// Returns the damage that a log error describes, or `None` for other errors.
 fn damage_of_log(error: &fanfare_log::OpenError) -> Option<Damage> {
-    let detail = error.to_string();
-    match error {
+    let offsets = match error {
         fanfare_log::OpenError::Corrupt { first_offset, end_offset, .. } => {
-            Some(Damage { detail, remedy: None, offsets: Offset(*first_offset)..Offset(*end_offset) })
+            Offset(*first_offset)..Offset(*end_offset)
         }
-        // Opening reads only this log's files, so an unreadable sector is damage to this log.
-        fanfare_log::OpenError::Io(fatal) if fatal.operation == "read" => {
-            Some(Damage { detail, remedy: None, offsets: Offset::ZERO..Offset::ZERO })
-        }
-        _ => None,
-    }
+        _ => Offset::ZERO..Offset::ZERO,
+    };
+    error.is_damage().then(|| Damage { detail: error.to_string(), remedy: None, offsets })
 }
 
 /// Opens the log and the group. Bootstraps the group with the initial members if the log is empty.
@@ -277,26 +289,8 @@ async fn open_group(
     machine: Machine,
 ) -> Result<Group<Machine>, Failure> {
     let PartitionReplica { partition: id, replica, initial_members } = replica;
-    if initial_members.is_empty() {
-        let store = host.store().clone();
-        // The damaged log of the replica being replaced may still be open.
-        let (on_released, released) = oneshot::channel();
-        store.release_other_log(
-            &log_name(id),
-            replica.0,
-            Box::new(move || on_released.send(()).unwrap_or(())),
-        );
-        if released.await.is_err() {
-            let (group, reason) = (GroupId::Partition(id), "the store has closed".to_owned());
-            let source = fanfare_raft::OpenError::Group { group, reason };
-            return Err(Failure::Error(OpenError::Group { partition: id, source }));
-        }
-        let retire = move || Repair { store: &store, group: GroupId::Partition(id) }.retire_other(replica);
-        let retired = host.environment().run_blocking(retire).await;
-        retired.map_err(|source| Failure::Error(OpenError::Group { partition: id, source }))?;
-    }
     let log = open_log(id, replica, host, options).await.map_err(|error| Failure::of_log(id, error))?;
-    let is_new = log.bounds().last.is_none() && log.bounds().purged.is_none();
+    let is_new = log.bounds().last.is_none() && log.vote().is_none();
     let group_options =
         GroupOptions { checkpoint_interval_ms: options.checkpoint_interval_ms, snapshot_entries: u64::MAX };
     let group_id = GroupId::Partition(id);

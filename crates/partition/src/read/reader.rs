@@ -7,7 +7,6 @@ mod account;
 mod backwards;
 mod event_search;
 mod read_cache;
-mod scrub;
 
 use std::{collections::HashSet, ops::Range, sync::Arc};
 

@@ -77,7 +77,8 @@ impl Replica {
         if matches!(drained, Ok(Ok(_))) && self.raft.trigger().transfer_leader(successor.0).await.is_ok() {
             let mut role = self.role.clone();
             let followed = role.wait_for(|role| matches!(role, Role::Follower { .. } | Role::Failed));
-            is_followed = matches!(timeout(STEP_TIMEOUT, followed).await, Ok(Ok(_)));
+            is_followed =
+                matches!(timeout(STEP_TIMEOUT, followed).await, Ok(Ok(role)) if *role != Role::Failed);
         }
         drop(drained);
         // If the transfer failed, proposers resume in the same term from the applied state, so no earlier proposal may

@@ -3,8 +3,9 @@
 
 use std::{collections::BTreeSet, marker::PhantomData, sync::Arc, time::Duration};
 
+use fanfare_environment::Environment;
 use fanfare_log::Log;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use openraft::errors::{ClientWriteError, RaftError};
 use parking_lot::Mutex;
 use tokio::{
@@ -26,6 +27,7 @@ use crate::{
     error::{MembershipError, OpenError, ProposeError},
     failure::FailureLatch,
     group::{
+        damage::finish_rebuild,
         lease::LeaderLease,
         options::GroupOptions,
         proposal::{PendingProposal, write_error},
@@ -43,6 +45,7 @@ use crate::{
         members::MembersRecord,
         recovery::Recovery,
         replay::Replay,
+        vote_floor::VoteFloor,
     },
     transport::{
         inbox::{Endpoint, EndpointParts, ForwardedQueue, Registration},
@@ -57,7 +60,9 @@ pub(crate) struct Replica {
     pub(crate) applier: Arc<Applier>,
     pub(crate) role: watch::Receiver<Role>,
     pub(crate) lease: LeaderLease,
-    pub(crate) calls: PeerCalls,
+    pub(crate) calls: Arc<PeerCalls>,
+    pub(crate) vote_floor: Arc<VoteFloor>,
+    pub(crate) environment: Environment,
     pub(crate) permits: Arc<Semaphore>,
     registration: Registration,
     pub(crate) tasks: TaskTracker,
@@ -93,6 +98,9 @@ impl Replica {
         let has_voted = log.vote().is_some();
         let environment = host.environment().clone();
 
+        let store = host.store().clone();
+        let vote_floor = environment.run_blocking(move || VoteFloor::load(store, group)).await;
+        let vote_floor = Arc::new(vote_floor.map_err(|e| open_error(e.to_string()))?);
         let applier = recover(host, group, &log, machine).await?;
         let append_throttle = AppendThrottle { throttle: host.throttle(), engine: Arc::default() };
         let network =
@@ -127,6 +135,7 @@ impl Replica {
         let parts = EndpointParts {
             raft: raft.clone(),
             no_votes_until,
+            vote_floor: vote_floor.clone(),
             last_heartbeat: EngineClock::start(&raft, host, &tasks, &stop),
             leadership: leadership.clone(),
             forwarded: forwarded.clone(),
@@ -150,7 +159,9 @@ impl Replica {
             applier: applier.clone(),
             role: role.subscribe(),
             lease: lease.clone(),
-            calls,
+            calls: Arc::new(calls),
+            vote_floor,
+            environment,
             permits: Arc::new(Semaphore::new(PROPOSAL_PERMITS as usize)),
             // Register only now, so that incoming requests find a recovered log and state machine.
             registration: host.inbox().register(group, endpoint),
@@ -218,27 +229,32 @@ impl Replica {
     }
 
     /// Enables elections. A sole voter campaigns immediately. Any other replica first waits until a lease that it may
-    /// have granted before its restart has expired.
+    /// have granted before its restart has expired, and until it has been rebuilt if it was reset.
     async fn begin_elections(&self, no_votes_until: Option<time::Instant>) -> Result<(), ProposeError> {
+        let rebuild = self.vote_floor.get().map(|floor| {
+            let Identity { group, replica } = self.identity;
+            tracing::warn!(%group, %replica, %floor, "the replica is being rebuilt and needs a leader with a complete log");
+            finish_rebuild(self.vote_floor.clone(), self.calls.clone(), self.environment.clone())
+        });
         let effective =
             self.raft.with_raft_state(|state| voters(state.membership_state.effective().membership()));
         let voters = effective.await.map_err(|_| ProposeError::Stopped)?;
-        if voters == BTreeSet::from([self.identity.replica.0]) {
+        if rebuild.is_none() && voters == BTreeSet::from([self.identity.replica.0]) {
             return self.campaign().await;
         }
-        let Some(no_votes_until) = no_votes_until else {
+        if rebuild.is_none() && no_votes_until.is_none() {
             self.raft.runtime_config().elect(true);
             return Ok(());
-        };
-        // A candidate votes for itself, which would violate the lease just like a vote for another replica.
-        let (raft, stop) = (self.raft.clone(), self.stop.clone());
-        self.tasks.spawn(async move {
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => (),
-                () = time::sleep_until(no_votes_until) => raft.runtime_config().elect(true),
+        }
+        // A candidate votes for itself, which would violate the lease or the floor just like a vote for another replica.
+        let raft = self.raft.clone();
+        self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(async move {
+            // A rebuild fails only if the store does, which the store reports.
+            if OptionFuture::from(rebuild).await.transpose().is_ok() {
+                OptionFuture::from(no_votes_until.map(time::sleep_until)).await;
+                raft.runtime_config().elect(true);
             }
-        });
+        }));
         Ok(())
     }
 

@@ -73,7 +73,9 @@ impl CheckpointTask {
     fn due_base(&self) -> Option<u64> {
         let checkpoint = self.applier.checkpoints.latest()?;
         let base = checkpoint.base()?.position.index;
-        let step = if checkpoint.anchor.is_some() { 1 } else { self.snapshot_entries.max(1) };
+        // A snapshot makes an unanchored state machine's entries unnecessary, including any damaged ones.
+        let is_urgent = checkpoint.anchor.is_some() || self.applier.log.damage().is_some();
+        let step = if is_urgent { 1 } else { self.snapshot_entries.max(1) };
         (base >= self.snapshot_index + step).then_some(base)
     }
 }

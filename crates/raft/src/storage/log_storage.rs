@@ -8,6 +8,7 @@ use std::{
     io,
     ops::{Bound, ControlFlow, Range, RangeBounds},
     sync::Arc,
+    time::Duration,
 };
 
 use fanfare_environment::{Bug, Environment, planted};
@@ -31,6 +32,8 @@ use crate::{
 const REPLICATION_BYTES_MAX: u64 = 2 << 20;
 /// Maximum payload bytes per read when applying entries. A larger entry is read alone.
 pub(crate) const APPLY_BYTES_MAX: u64 = 4 << 20;
+/// The delay before replication reads a damaged entry again.
+const DAMAGE_RETRY: Duration = Duration::from_millis(200);
 
 /// A replica's log reader and writer for openraft.
 ///
@@ -64,12 +67,16 @@ impl LogStorage {
         }
     }
 
-    async fn frames(&self, from: u64, end: u64, bytes_max: u64) -> io::Result<Vec<Frame>> {
+    async fn read(&self, from: u64, end: u64, bytes_max: u64) -> Result<Vec<Frame>, ReadError> {
         if let Some(frames) = self.log().read_cached(from, end, bytes_max) {
             return Ok(frames);
         }
         let log = self.log().clone();
-        self.record_read_error(self.environment.run_blocking(move || log.read(from, end, bytes_max)).await)
+        self.environment.run_blocking(move || log.read(from, end, bytes_max)).await
+    }
+
+    async fn frames(&self, from: u64, end: u64, bytes_max: u64) -> io::Result<Vec<Frame>> {
+        self.record_read_error(self.read(from, end, bytes_max).await)
     }
 
     /// Converts a read result, recording any corruption or I/O error as the group's failure.
@@ -78,11 +85,6 @@ impl LogStorage {
             self.applier.failure.get_or_init(|| GroupFailure::damaged(error));
         }
         read.map_err(io::Error::other)
-    }
-
-    async fn entries(&self, from: u64, end: u64, bytes_max: u64) -> io::Result<Vec<Entry>> {
-        let frames = self.frames(from, end, bytes_max).await?;
-        frames.into_iter().map(|frame| Entry::from_frame(frame).map_err(io::Error::other)).collect()
     }
 
     /// Returns the offset that follows `upto`, the last entry of a snapshot.
@@ -168,11 +170,20 @@ impl RaftLogReader<Types> for LogStorage {
         self.record_read_error(scanned)?.into_iter().collect::<Result<_, _>>().map_err(io::Error::other)
     }
 
+    /// openraft calls this only to replicate entries.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         if start >= end {
             return Ok(Vec::new());
         }
-        self.entries(start, end, REPLICATION_BYTES_MAX).await
+        match self.read(start, end, REPLICATION_BYTES_MAX).await {
+            // An error would stop the engine, and the group would lose this replica's vote and its intact entries.
+            // Given no entries, openraft sends a heartbeat and tries again. The log has recorded the damage.
+            Err(ReadError::Corrupt { .. } | ReadError::Io { .. }) => {
+                tokio::time::sleep(DAMAGE_RETRY).await;
+                Ok(Vec::new())
+            }
+            read => entries(read.map_err(io::Error::other)?),
+        }
     }
 
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
@@ -184,7 +195,7 @@ impl RaftLogReader<Types> for LogStorage {
             if from >= end {
                 return Ok::<_, io::Error>(None);
             }
-            let piece = storage.entries(from, end, APPLY_BYTES_MAX).await?;
+            let piece = entries(storage.frames(from, end, APPLY_BYTES_MAX).await?)?;
             let next = from + piece.len() as u64;
             Ok(Some((stream::iter(piece.into_iter().map(Ok)), (storage, next))))
         });
@@ -265,6 +276,10 @@ impl RaftLogStorage<Types> for LogStorage {
         self.log().purge(position, next_offset, Box::new(|_| ()));
         Ok(())
     }
+}
+
+fn entries(frames: Vec<Frame>) -> io::Result<Vec<Entry>> {
+    frames.into_iter().map(|frame| Entry::from_frame(frame).map_err(io::Error::other)).collect()
 }
 
 /// Builds entries from their headers, reading payloads only for membership entries. Blocking.

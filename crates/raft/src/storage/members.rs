@@ -83,6 +83,6 @@ fn described(membership: &Membership) -> String {
 }
 
 /// Returns the name of a group's marker file.
-pub(crate) fn file_name(group: GroupId) -> String {
+fn file_name(group: GroupId) -> String {
     format!("members-{group}")
 }

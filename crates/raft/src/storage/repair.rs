@@ -2,7 +2,7 @@
 //!
 //! Only a group that has never had another member may discard entries. In any other group, the peers have the lost
 //! data. A replica with fillers in place of committed entries could vote, or even become leader, with a log that
-//! differs from theirs, so it must be replaced instead.
+//! differs from theirs, so it must be reset instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use fanfare_log::{DamageReport, Position, RepairHints, Store};
 use crate::{
     engine::entry::{Membership, NodeAddress, StoredMembership, log_id_of, position_of},
     error::OpenError,
-    id::{GroupId, ReplicaId},
+    id::GroupId,
     machine::Anchor,
     storage::{
         checkpoint::{CHECKPOINT_VERSION, Checkpoint, StoredCheckpoint, file_name, load},
@@ -36,8 +36,8 @@ pub enum RepairError {
     Open(#[from] OpenError),
     /// The group has had the replicas listed in `members`. Nothing was changed.
     #[error(
-        "group {group} has had other members ({members}), which have the lost data: instead of accepting the loss, remove this \
-         replica from the group and create a new one on this node"
+        "group {group} has had other members ({members}), so the loss cannot be accepted: start the node, and it \
+         rebuilds the replica from them"
     )]
     HasPeers { group: GroupId, members: String },
 }
@@ -98,23 +98,6 @@ impl Repair<'_> {
         let accepted = self.store.repair_log(&self.log_name(), &known, filler_kind);
         let log = accepted.map_err(|source| self.unreadable(source))?;
         Ok(GroupDamage { log, state, members: None })
-    }
-
-    /// Quarantines this group's files if they belong to a different replica, so that `replica` starts empty. After an
-    /// error or crash, run it again. Blocking.
-    ///
-    /// # Errors
-    /// If a file cannot be moved, or the log is open in this process.
-    pub fn retire_other(&self, replica: ReplicaId) -> Result<(), OpenError> {
-        let log = self.log_name();
-        if self.store.log_replica(&log) == Some(replica.0) {
-            return Ok(());
-        }
-        // Move the log last. After a crash, its presence triggers the cleanup of any remaining files.
-        for file in [file_name(self.group), members::file_name(self.group)] {
-            self.store.quarantine_file(&file, &log).map_err(|error| self.unreadable(error.into()))?;
-        }
-        self.store.retire_log(&log).map_err(|source| self.unreadable(source))
     }
 
     /// Without a checkpoint, only the first entry records the voters. If that entry is lost, returns the offset after

@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
-use fanfare_log::{MemoryFileSystem, RollPolicy, memory::Keep};
+use fanfare_log::{MemoryFileSystem, memory::Keep};
 
 use super::cluster::{leader, leave, publish, three_on, trim_to};
 use super::ledger::{Ledger, add, trim};
 use super::node::{Files, GROUP, Node};
 use super::recovery::{cannot_open, edit_checkpoint, with_entries, with_entries_in};
 use crate::{
-    Anchor, GroupDamage, NoPeers, Repair, RepairError, ReplicaId, StateMachine,
-    transport::memory::MemoryNetwork,
+    Anchor, GroupDamage, NoPeers, Repair, RepairError, StateMachine, transport::memory::MemoryNetwork,
 };
 
 const FILLER: u8 = 9;
@@ -174,38 +173,4 @@ async fn replica_with_peers_cannot_accept_loss_whatever_is_damaged() {
     store.close();
     let Err(RepairError::HasPeers { members, .. }) = rejected else { panic!("{rejected:?}") };
     assert!(members.contains("cannot be read"), "a damaged record is evidence of others, too: {members}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replacement_replica_starts_empty_after_any_crash_during_quarantine() {
-    let fs = MemoryFileSystem::default();
-    let (node, _) = with_entries_in(Files::over(fs.clone()), 60).await;
-    let files = node.stop().await;
-    let retire = |files: &Files| {
-        let store = files.store();
-        Repair { store: &store, group: GROUP }.retire_other(ReplicaId(2)).unwrap();
-        store
-    };
-    let begin = fs.operations();
-    retire(&files).close();
-
-    for operations in begin..=fs.operations() {
-        for keep in [Keep::Nothing, Keep::All] {
-            let scenario = format!("{keep:?} of {operations} operations");
-            let fs = fs.after(operations).crashed(|_| keep);
-            let store = retire(&Files::over(fs.clone()));
-            let roll = RollPolicy { segment_bytes: 1 << 20, age_ms: u64::MAX };
-            let log = store.open_log(&GROUP.to_string(), 2, roll).unwrap();
-            assert_eq!((log.bounds().last, log.vote()), (None, None), "{scenario}");
-            assert_eq!(store.load_file(&format!("checkpoint-{GROUP}")).unwrap(), None, "{scenario}");
-            store.close();
-            let is_kept = |name: &str| {
-                let quarantined = |path: &std::path::PathBuf| {
-                    path.to_string_lossy().contains("quarantine") && path.to_string_lossy().contains(name)
-                };
-                fs.paths().iter().any(quarantined)
-            };
-            assert!(is_kept("checkpoint-") && is_kept(".seg"), "{scenario}: {:?}", fs.paths());
-        }
-    }
 }

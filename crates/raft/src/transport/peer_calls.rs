@@ -1,10 +1,9 @@
-//! Requests between replicas that do not go through openraft: linearizable reads and forwarded requests.
+//! Requests between replicas that do not go through openraft: linearizable reads, status and forwarded requests.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use fanfare_environment::{Bug, planted};
 use fanfare_log::Payload;
-use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
@@ -23,8 +22,7 @@ use crate::{
     },
 };
 
-/// Timeout for checking whether another replica is running.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct PeerCalls {
     pub(crate) identity: Identity,
@@ -52,16 +50,11 @@ impl PeerCalls {
         self.reads.pass(&self.raft, &self.peer(leader)?).await
     }
 
-    /// See [`Group::other_voters_respond`](crate::Group::other_voters_respond).
-    pub(crate) async fn other_voters_respond(&self, voters: &BTreeSet<ReplicaId>) -> bool {
-        let others = voters.iter().filter(|voter| **voter != self.identity.replica);
-        let responses = others.map(async |voter| {
-            let Ok(peer) = self.peer(*voter) else { return false };
-            let response = peer.call(TrafficClass::Control, rpc::encode_read_index(), RESPONSE_TIMEOUT).await;
-            // Followers reject ReadIndex requests, but a rejection also proves that the replica is running.
-            matches!(response, Ok(_) | Err(PeerError::Rejected { .. }))
-        });
-        join_all(responses).await.into_iter().all(|responded| responded)
+    /// Returns another replica's status, or `None` if it is not running or does not respond in time.
+    pub(crate) async fn status(&self, of: ReplicaId) -> Option<rpc::Status> {
+        let peer = self.peer(of).ok()?;
+        let response = peer.call(TrafficClass::Control, rpc::encode_status_request(), STATUS_TIMEOUT).await;
+        rpc::decode_status(response.ok()?).ok()
     }
 
     /// See [`Group::forward`](crate::Group::forward).

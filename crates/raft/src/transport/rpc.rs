@@ -17,11 +17,11 @@ use openraft::{
 pub(crate) use self::chunk::{Chunk, ChunkResponse, SnapshotHeader};
 use crate::{
     codec::{self, Malformed},
-    engine::entry::{Entry, EntryPayload, Types, encoding},
+    engine::entry::{Entry, EntryPayload, LogId, Types, encoding},
     machine::{KIND_BLANK, KIND_MEMBERSHIP, Proposal},
 };
 
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 
 const HEARTBEAT: u8 = 1;
 const VOTE: u8 = 2;
@@ -30,6 +30,7 @@ const SNAPSHOT_CHUNK: u8 = 4;
 const TRANSFER_LEADER: u8 = 5;
 const APPEND: u8 = 6;
 const READ_INDEX: u8 = 7;
+const STATUS: u8 = 8;
 
 /// Identifies a sequence of related requests, such as an append stream or snapshot transfer. Unique across restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +59,25 @@ pub(crate) enum Request {
     TransferLeader(TransferLeaderRequest<Types>),
     /// Requests the leader's applied index.
     ReadIndex,
+    Status,
+}
+
+/// The response to [`Request::Status`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Status {
+    pub(crate) condition: Condition,
+    /// The replica's last log id, if it leads the term of that entry.
+    pub(crate) leader_end: Option<LogId>,
+}
+
+/// The condition of a replica's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Condition {
+    Intact = 0,
+    /// Some entries are unreadable.
+    Damaged = 1,
+    /// The replica was reset and has not reached its vote floor.
+    Rebuilding = 2,
 }
 
 /// An append and its position in an append stream.
@@ -86,6 +106,7 @@ impl Request {
                 Self::TransferLeader(TransferLeaderRequest::new(vote, to, last))
             }
             READ_INDEX => Self::ReadIndex,
+            STATUS => Self::Status,
             _ => return Err(Malformed("message kind")),
         };
         codec::finish(from, "message")?;
@@ -204,6 +225,29 @@ pub(crate) fn encode_transfer(request: &TransferLeaderRequest<Types>) -> Payload
 
 pub(crate) fn encode_read_index() -> Payload {
     Payload::new(vec![vec![VERSION, READ_INDEX].into()])
+}
+
+pub(crate) fn encode_status_request() -> Payload {
+    Payload::new(vec![vec![VERSION, STATUS].into()])
+}
+
+pub(crate) fn encode_status(status: Status) -> Bytes {
+    let mut out = vec![VERSION, status.condition as u8];
+    encoding::put_log_id_option(&mut out, status.leader_end.as_ref());
+    out.into()
+}
+
+pub(crate) fn decode_status(mut from: Bytes) -> Result<Status, Malformed> {
+    codec::expect_version(&mut from, VERSION, "response version")?;
+    let condition = match codec::take_u8(&mut from)? {
+        0 => Condition::Intact,
+        1 => Condition::Damaged,
+        2 => Condition::Rebuilding,
+        _ => return Err(Malformed("replica condition")),
+    };
+    let leader_end = encoding::take_log_id_option(&mut from)?;
+    codec::finish(from, "response")?;
+    Ok(Status { condition, leader_end })
 }
 
 pub(crate) fn encode_index(index: u64) -> Bytes {

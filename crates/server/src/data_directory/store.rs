@@ -14,6 +14,10 @@ pub(crate) const EXIT_DISK_FAILED: i32 = 74;
 /// The exit code when no more files can be opened, even after waiting for some to be closed.
 pub(crate) const EXIT_FILES_EXHAUSTED: i32 = 75;
 
+/// What to do if a file that identifies the node or records its votes is damaged. No other node has a copy of it.
+pub(crate) const DAMAGE_REMEDY: &str = "This file cannot be rebuilt. In a cluster, move the data directory aside, \
+    start the node again, and run `fanfare cluster replace`. On a single node, restore the data directory from a backup";
+
 /// Opens the data directory, creating a single-node one if necessary. Fails if it is in use, corrupt or not writable.
 pub(crate) fn open(config: &Config) -> anyhow::Result<Store> {
     let directory = &config.node.data_dir;
@@ -31,6 +35,7 @@ pub(crate) fn open(config: &Config) -> anyhow::Result<Store> {
         Err(locked @ OpenError::Locked { .. }) => {
             Err(anyhow::anyhow!("{locked}. Stop that process, or choose another directory with --data-dir"))
         }
+        Err(error) if error.is_damage() => Err(anyhow::anyhow!("{error}. {DAMAGE_REMEDY}")),
         opened => Ok(opened?),
     }
 }

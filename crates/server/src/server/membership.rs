@@ -143,9 +143,17 @@ fn peer_tls(config: &Config, certificate: Arc<NodeCertificate>) -> anyhow::Resul
     Ok(PeerTls { tls, is_strict: settings.mode == PeerTlsMode::Strict })
 }
 
+/// Returns the stored addresses of the initial members, or `None` if the node has not bootstrapped a cluster.
+fn stored_members(store: &Store) -> anyhow::Result<Option<Vec<u8>>> {
+    match store.load_file(MEMBERS_FILE) {
+        Err(error) if error.is_damage() => bail!("{error}. {}", store::DAMAGE_REMEDY),
+        loaded => Ok(loaded?.map(|(_, list)| list)),
+    }
+}
+
 /// Rejects a cluster member's directory, because it could never elect a leader without its peers.
 fn check_single_node(store: &Store) -> anyhow::Result<()> {
-    let Some((_, list)) = store.load_file(MEMBERS_FILE)? else { return Ok(()) };
+    let Some(list) = stored_members(store)? else { return Ok(()) };
     bail!(
         "the data directory belongs to a cluster member. Set cluster.initial_peers and cluster.address to \
              their original values. The initial members are {}",
@@ -163,7 +171,7 @@ fn bootstrap_state_of(store: &Store, initial_members: &InitialMembers) -> anyhow
         own.node,
         initial_members.address()
     );
-    let Some((_, list)) = store.load_file(MEMBERS_FILE)? else {
+    let Some(list) = stored_members(store)? else {
         let is_used = DiskFileSystem.list(&store.dir().join("logs"))?.iter().any(|log| !log.is_empty());
         ensure!(
             !is_used,

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use fanfare_log::memory::Failure;
+use fanfare_model::PartitionId;
 use tokio::time::{Instant, timeout};
 
-use super::Injector;
-use crate::{damage, world::End};
+use super::{Injector, leads};
+use crate::{damage, node::PARTITIONS, world::End};
 
 /// How long to wait for an injected I/O error to stop the node.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -72,16 +73,27 @@ pub(super) async fn slow_down(injector: &Injector<'_>) -> bool {
     injector.has_late_ack_since(began)
 }
 
-/// Corrupts a node's replica of a partition so that the node detects the damage at startup.
+/// Corrupts one replica of a partition, or both of its followers. The nodes detect the damage at startup.
 pub(super) async fn damage(injector: &Injector<'_>) -> anyhow::Result<bool> {
-    let cluster = injector.cluster;
-    let member = cluster.any_member();
-    member.end(cluster, End::Kill).await?;
-    let partition = damage::break_newest(&member.machine().disk.lock(), &cluster.world.rng);
-    cluster.world.trace.add(format_args!("damage of {partition:?} at node {}", member.number()));
-    cluster.damage_begins(member.number());
-    injector.start(&[member]).await?;
-    injector.wait_for_repair("a damaged replica was not replaced").await?;
-    cluster.damage_ends();
-    Ok(partition.is_some())
+    let (cluster, rng) = (injector.cluster, &injector.cluster.world.rng);
+    let partition = u16::try_from(rng.below(PARTITIONS.into())).expect("few partitions");
+    let followers: Vec<_> =
+        cluster.members.iter().filter(|member| !leads(member, PartitionId::events(partition))).collect();
+    // After a crash, a replica with a corrupt header cannot determine where its log ended, so it does not vote. Two
+    // such replicas would leave the partition without a leader.
+    let (victims, end) = if followers.len() == 2 && rng.chance(50) {
+        (followers, End::Stop)
+    } else {
+        (vec![cluster.any_member()], End::Kill)
+    };
+    let mut took_effect = false;
+    for member in &victims {
+        member.end(cluster, end.clone()).await?;
+        let damaged = damage::break_newest(&member.machine().disk.lock(), rng, partition);
+        cluster.world.trace.add(format_args!("damage of {damaged:?} at node {}", member.number()));
+        took_effect |= damaged.is_some();
+    }
+    injector.start(&victims).await?;
+    injector.wait_for_repair("a damaged replica was not rebuilt").await?;
+    Ok(took_effect)
 }

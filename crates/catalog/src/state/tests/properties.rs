@@ -1,6 +1,5 @@
 //! Property tests: for any command sequence, replicas stay byte-identical, even after restoring from a checkpoint.
 
-use fanfare_model::ReplicaId;
 use proptest::{collection::vec, option, prelude::*, sample::select};
 
 use super::*;
@@ -63,12 +62,7 @@ fn change() -> impl Strategy<Value = Change> {
                     broker: BrokerId(expected_revision.unwrap_or(1)),
                     address: pick.to_string(),
                 },
-                24 => Change::ReplaceReplica {
-                    partition: PartitionId::events(pick.into()),
-                    broker: BrokerId(1),
-                    lost: ReplicaId(expected_revision.unwrap_or(1)),
-                },
-                23 => Change::JoinBroker {
+                23 | 24 => Change::JoinBroker {
                     broker: BrokerId(expected_revision.unwrap_or(1)),
                     incarnation: [pick; 16],
                 },

@@ -292,7 +292,7 @@ async fn scrub_detects_corruption_in_unread_data() {
     fs.flip(&second, 8_000, 1);
     node.partition.scrub(u32::MAX).await;
     assert!(found().is_some_and(|damage| damage.contains(&second.display().to_string())), "{:?}", found());
-    assert!(!node.partition.needs_replacement().await, "no other replica has what is lost");
+    assert!(!node.partition.should_reset().await, "no other replica has what is lost");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

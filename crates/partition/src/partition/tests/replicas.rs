@@ -156,3 +156,33 @@ async fn abandoned_append_is_not_sent_to_the_next_leader() {
         node.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_replicas_that_are_damaged_at_startup_are_rebuilt_from_the_third() {
+    let network = MemoryNetwork::default();
+    let mut nodes = Vec::new();
+    for number in BROKERS {
+        nodes.push(Some(open(&network, number, MemoryFileSystem::default()).await));
+    }
+    publish(&nodes, &["a", "b"]).await;
+    assert_contents(&nodes, &["a", "b"]).await;
+    // The leader stops last and stays intact, so it has every entry of the others.
+    let intact = leader(&nodes).await;
+    let mut disks = Vec::new();
+    for at in [(intact + 1) % 3, (intact + 2) % 3, intact] {
+        network.leave(at as u64 + 1);
+        disks.push((at, nodes[at].take().expect("the replica is open").stop().await));
+    }
+    for (at, fs) in disks {
+        if at != intact {
+            let segment =
+                fs.paths().into_iter().find(|path| path.extension().is_some_and(|ext| ext == "seg"));
+            fs.flip(&segment.expect("the log has a segment"), 520, 1);
+        }
+        let node = open(&network, at as u64 + 1, fs).await;
+        assert_eq!(node.fs.paths().iter().any(|path| path.starts_with("/data/quarantine")), at != intact);
+        nodes[at] = Some(node);
+    }
+    publish(&nodes, &["c"]).await;
+    assert_contents(&nodes, &["a", "b", "c"]).await;
+}

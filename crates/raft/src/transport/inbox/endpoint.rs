@@ -20,14 +20,14 @@ use super::{
     snapshot_receiver::SnapshotReceiver,
 };
 use crate::{
-    engine::entry::{Types, voters},
-    group::read_index::Leadership,
+    engine::entry::{Types, log_id_of, voters},
+    group::{read_index::Leadership, role::Role},
     id::ReplicaId,
-    storage::apply::Adapter,
+    storage::{apply::Adapter, vote_floor::VoteFloor},
     transport::{
         network::WINDOW_APPENDS_MAX,
         peer::TrafficClass,
-        rpc::{self, Request},
+        rpc::{self, Condition, Request, Status},
     },
 };
 
@@ -62,6 +62,7 @@ pub(crate) struct EndpointParts {
     /// No votes are granted before this time, because a leader may be relying on a lease that this replica granted
     /// before it restarted.
     pub(crate) no_votes_until: Option<Instant>,
+    pub(crate) vote_floor: Arc<VoteFloor>,
     /// Arrival time of the last heartbeat that this replica accepted.
     pub(crate) last_heartbeat: watch::Sender<Option<Instant>>,
     pub(crate) leadership: Leadership,
@@ -121,7 +122,7 @@ impl Endpoint {
 
     async fn handle_control(&self, body: Bytes) -> Result<Bytes, RejectionReason> {
         let request = Request::decode(body).map_err(|malformed| RejectionReason(malformed.0))?;
-        let raft = &self.parts.raft;
+        let EndpointParts { raft, vote_floor, .. } = &self.parts;
         let response = match request {
             Request::Heartbeat(heartbeat) => {
                 // Take the time before the engine grants the lease, so that the tick resumes before the lease expires.
@@ -135,6 +136,16 @@ impl Endpoint {
             Request::Vote(_) | Request::PreVote(_) if self.must_withhold_vote().await => {
                 return Err(RejectionReason("the replica restarted less than one leader lease ago"));
             }
+            Request::Vote(vote) | Request::PreVote(vote) if !vote_floor.is_reached_by(vote.last_log_id) => {
+                return Err(RejectionReason("the candidate may lack entries that this replica has lost"));
+            }
+            // A transfer starts an election even if elections are disabled.
+            Request::TransferLeader(transfer)
+                if *transfer.to_node_id() == self.replica.0 && vote_floor.get().is_some() =>
+            {
+                return Err(RejectionReason("the replica is being rebuilt"));
+            }
+            Request::Status => return self.status().map(rpc::encode_status),
             Request::Vote(vote) => raft.vote(vote).await.map(|r| rpc::encode_voted(&r)),
             Request::PreVote(vote) => raft.pre_vote(vote).await.map(|r| rpc::encode_voted(&r)),
             Request::TransferLeader(transfer) => {
@@ -150,6 +161,21 @@ impl Endpoint {
             }
         };
         response.map_err(|_| STOPPED)
+    }
+
+    fn status(&self) -> Result<Status, RejectionReason> {
+        let Leadership { role, applier, .. } = &self.parts.leadership;
+        let role = *role.borrow();
+        let condition = match (role, self.parts.vote_floor.get(), applier.log.damage()) {
+            (Role::Failed, ..) => return Err(STOPPED),
+            (_, Some(_), _) => Condition::Rebuilding,
+            (_, None, Some(_)) => Condition::Damaged,
+            (_, None, None) => Condition::Intact,
+        };
+        // A former leader may have lost unsynced entries in a crash, after it sent them to followers.
+        let last = applier.log.bounds().last;
+        let own = last.filter(|last| (Some(last.term), last.leader) == (role.elected_term(), self.replica.0));
+        Ok(Status { condition, leader_end: own.map(log_id_of) })
     }
 
     /// Queues an append or snapshot chunk for its sender's task, which preserves arrival order.
