@@ -391,6 +391,7 @@ async fn open_group(
     let options = GroupOptions {
         checkpoint_interval_ms: CHECKPOINT_INTERVAL_MS,
         snapshot_entries: options.snapshot_entries,
+        disk_reserve_bytes: 0,
     };
     let group = Group::open(host, GROUP, replica, log, machine, options).await.map_err(OpenError::Group)?;
     if initial_members.iter().any(|member| member.replica == replica)

@@ -8,6 +8,7 @@
 //! <dir>/LOCK            held while the store is open
 //! <dir>/identity        cluster, node, incarnation; written last during initialization
 //! <dir>/journal         votes, purge points, truncations, sync marks, clean shutdowns
+//! <dir>/ballast         zeros; deleted at startup if the disk is full
 //! <dir>/logs/<name>/    <number>.seg: header, then frames; <number>.idx and <number>.keys: rebuildable indexes
 //! <dir>/pool/           preallocated spare segment files
 //! <dir>/files/          small files that are replaced atomically

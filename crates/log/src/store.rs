@@ -1,5 +1,6 @@
 //! A data directory: its lock, identity and workers, and the state that its logs share.
 
+mod ballast;
 pub(crate) mod fatal;
 pub(crate) mod handle;
 pub(crate) mod identity;
@@ -86,6 +87,7 @@ impl Store {
         on_fatal: OnFatal,
     ) -> Result<Self, OpenError> {
         let lock = lock(&*fs, dir)?;
+        ballast::release_if_full(&*fs, dir, options.segment_bytes)?;
         let first = || ClusterMember::first(environment);
         let (identity, journal) =
             identity::open_or_create(environment, &fs, dir, options.segment_bytes, first)?;
@@ -202,7 +204,7 @@ impl Store {
 
     /// Starts a worker that runs `fill_pool` now and whenever segments have been used. Refills wait until no segment
     /// has been started for `quiet`, because under load they would cost more disk bandwidth than spare files save. The
-    /// worker stops with the store. Call this at most once.
+    /// worker also creates the ballast, and stops with the store. Call this at most once.
     ///
     /// # Errors
     /// Fails if the thread cannot be spawned.

@@ -233,6 +233,13 @@ impl<S: StateMachine> Group<S> {
         self.replica.members()
     }
 
+    /// Returns true if this leader cannot commit entries that occupy offsets, because too many followers have only
+    /// their disk reserve left. Do not propose such entries until this is false again.
+    #[must_use]
+    pub fn is_quorum_full(&self) -> bool {
+        self.replica.disk_space.is_quorum_full()
+    }
+
     /// Reads the log once at `bytes_per_second`, to detect corruption in rarely read entries while other replicas are
     /// still intact. Stops at the first corruption, which [`Log::damage`] then reports.
     pub async fn scrub(&self, bytes_per_second: u32) {

@@ -4,6 +4,7 @@ mod anchored;
 mod cluster;
 mod crash;
 mod failures;
+mod full_disk;
 mod group_of_one;
 mod leadership;
 mod ledger;

@@ -9,6 +9,7 @@
 pub(crate) mod peer;
 pub(crate) mod rpc;
 
+pub(crate) mod disk_space;
 pub(crate) mod network;
 pub(crate) mod peer_calls;
 pub(crate) mod throttle;

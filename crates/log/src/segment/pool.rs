@@ -236,7 +236,7 @@ fn remove_if_there(fs: &dyn FileSystem, path: &Path) {
 }
 
 /// Creates a zero-filled file. Returns `None` if disk space runs low before or during the write.
-fn write_zeros(
+pub(crate) fn write_zeros(
     fs: &dyn FileSystem,
     path: &Path,
     length: u64,

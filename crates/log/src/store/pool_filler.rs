@@ -1,12 +1,12 @@
-//! The worker that refills the pool of spare segments while the disk is idle.
+//! The worker that refills the pool of spare segments, and creates the ballast, while the disk is idle.
 
 use std::{sync::Arc, time::Duration};
 
 use fanfare_environment::{Next, Worker};
 
-use crate::store::shared::StoreShared;
+use crate::store::{ballast, shared::StoreShared};
 
-/// The free space, in segments, that filling must leave in addition to the queue limit. Logs work without the pool.
+/// The free space, in segments, that filling must leave. The pool also leaves space for the write queue.
 const RESERVED_SEGMENTS: u64 = 2;
 
 pub(super) struct PoolFiller {
@@ -50,18 +50,30 @@ impl Worker for PoolFiller {
         if now < quiet_at {
             return Next::Within(quiet_at - now);
         }
+        create_ballast(&self.store);
         self.is_due = fill_one(&self.store);
         Next::Now
     }
 }
 
+/// Returns true if `bytes` can be written without using the reserved segments.
+fn has_space(store: &StoreShared, bytes: u64) -> bool {
+    let reserve = store.options.segment_bytes.saturating_mul(RESERVED_SEGMENTS);
+    store.usable().is_ok() && store.free_bytes() >= bytes.saturating_add(reserve)
+}
+
+fn create_ballast(store: &StoreShared) {
+    let fits = |bytes| has_space(store, bytes);
+    let created = ballast::create(&*store.fs, &store.dir, store.options.segment_bytes, &fits);
+    if let Err(error) = created {
+        tracing::warn!(dir = %store.dir.display(), %error, "failed to write the ballast file; will retry after the next segment roll");
+    }
+}
+
 /// Writes one spare file and returns whether it was added. Errors are only logged, because spare files are optional.
 fn fill_one(store: &StoreShared) -> bool {
-    let segments_bytes = store.options.segment_bytes.saturating_mul(RESERVED_SEGMENTS);
-    let reserve = segments_bytes.saturating_add(store.options.queue_bytes_max);
-    let has_space =
-        |bytes: u64| store.usable().is_ok() && store.free_bytes() >= bytes.saturating_add(reserve);
-    store.pool.fill_one(&*store.fs, &has_space).unwrap_or_else(|error| {
+    let fits = |bytes: u64| has_space(store, bytes.saturating_add(store.options.queue_bytes_max));
+    store.pool.fill_one(&*store.fs, &fits).unwrap_or_else(|error| {
         tracing::warn!(dir = %store.dir.display(), %error, "failed to write a spare segment; will retry after the next segment roll");
         false
     })

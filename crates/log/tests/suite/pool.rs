@@ -190,3 +190,22 @@ fn log_is_not_locked_while_evicted_buffers_are_freed() {
         assert!(freed.recv_timeout(DEADLINE).expect("freed"), "{name}");
     }
 }
+
+#[test]
+fn store_opens_and_trims_on_a_disk_without_any_free_space() {
+    let fs = MemoryFileSystem::default();
+    let (store, log) = open(&fs).expect("open");
+    append_range(&log, 1..33, 1, 500);
+    keep_filled(&store, Duration::ZERO);
+    eventually("the pool is full", || pool_files(&fs) == 2);
+    store.close();
+    drop((store, log));
+
+    fs.leave_free(0);
+    let (_store, log) = open(&fs).expect("open on a full disk");
+    append_range(&log, 33..34, 1, 10);
+    let bounds = log.bounds();
+    crate::support::wait(|done| log.purge(bounds.last.expect("a frame"), bounds.next_offset, done))
+        .expect("purge");
+    assert_eq!(log.segments().len(), 1);
+}

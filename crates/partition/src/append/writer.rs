@@ -177,7 +177,7 @@ impl Writer {
         if condition != DiskCondition::Well {
             self.disk.start_leadership_transfer(&self.parts.group, &self.parts.tasks);
         }
-        if condition == DiskCondition::Full {
+        if condition == DiskCondition::Full || self.parts.group.is_quorum_full() {
             return reject(requests, &AppendError::DiskFull { partition: self.parts.id });
         }
         if self.inflight.is_empty() {

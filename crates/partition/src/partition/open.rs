@@ -291,8 +291,11 @@ async fn open_group(
     let PartitionReplica { partition: id, replica, initial_members } = replica;
     let log = open_log(id, replica, host, options).await.map_err(|error| Failure::of_log(id, error))?;
     let is_new = log.bounds().last.is_none() && log.vote().is_none();
-    let group_options =
-        GroupOptions { checkpoint_interval_ms: options.checkpoint_interval_ms, snapshot_entries: u64::MAX };
+    let group_options = GroupOptions {
+        checkpoint_interval_ms: options.checkpoint_interval_ms,
+        snapshot_entries: u64::MAX,
+        disk_reserve_bytes: disk_reserve_bytes(options.segment_bytes),
+    };
     let group_id = GroupId::Partition(id);
     let group = Group::open(host, group_id, replica, log, machine, group_options).await;
     let group = group.map_err(|error| Failure::of_group(id, error))?;

@@ -2,16 +2,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use openraft::{
-    async_runtime::{instant::Instant, watch::WatchReceiver},
-    type_config::alias::InstantOf,
-};
+use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    engine::{PROPOSAL_PERMITS, entry::Types},
+    engine::PROPOSAL_PERMITS,
     group::{replica::Replica, role::Role},
     id::ReplicaId,
+    transport::disk_space::is_responsive,
 };
 
 /// Time for proposers to observe the role change and submit the proposals that they have already started.
@@ -19,8 +17,6 @@ const PROPOSERS_WAIT: Duration = Duration::from_millis(10);
 /// Timeout for draining in-flight proposals, and again for the successor to take over.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A voter counts as down if it has not acknowledged any message sent within this time.
-const ACK_AGE_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of entries by which a requested successor may lag.
 const LAG_MAX: u64 = 64;
 
@@ -94,18 +90,15 @@ impl Replica {
     /// Returns the other voters that are responding to this leader, each with its match index.
     fn successors(&self) -> Vec<(ReplicaId, u64)> {
         let Role::Leader { .. } = *self.role.borrow() else { return Vec::new() };
-        let (metrics, now) = (self.raft.metrics(), InstantOf::<Types>::now());
+        let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let is_responsive = |replica: u64| {
-            let last_acked = metrics.heartbeat.as_ref().and_then(|last_acked| *last_acked.get(&replica)?);
-            last_acked.is_some_and(|sent| now < sent.into_inner() + ACK_AGE_MAX)
-        };
         let has = |replica: u64| {
             let matched = metrics.replication.as_ref().and_then(|matched| *matched.get(&replica)?);
             matched.map_or(0, |matched| matched.index)
         };
         let others = metrics.membership_config.membership().voter_ids();
-        let others = others.filter(|replica| *replica != self.identity.replica.0 && is_responsive(*replica));
+        let others =
+            others.filter(|replica| *replica != self.identity.replica.0 && is_responsive(&metrics, *replica));
         others.map(|replica| (ReplicaId(replica), has(replica))).collect()
     }
 }

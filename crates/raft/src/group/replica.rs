@@ -48,6 +48,7 @@ use crate::{
         vote_floor::VoteFloor,
     },
     transport::{
+        disk_space::DiskSpace,
         inbox::{Endpoint, EndpointParts, ForwardedQueue, Registration},
         network::{AppendThrottle, Network},
         peer_calls::PeerCalls,
@@ -62,6 +63,7 @@ pub(crate) struct Replica {
     pub(crate) lease: LeaderLease,
     pub(crate) calls: Arc<PeerCalls>,
     pub(crate) vote_floor: Arc<VoteFloor>,
+    pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) environment: Environment,
     pub(crate) permits: Arc<Semaphore>,
     registration: Registration,
@@ -103,8 +105,13 @@ impl Replica {
         let vote_floor = Arc::new(vote_floor.map_err(|e| open_error(e.to_string()))?);
         let applier = recover(host, group, &log, machine).await?;
         let append_throttle = AppendThrottle { throttle: host.throttle(), engine: Arc::default() };
-        let network =
-            Network { peers: host.peers().clone(), identity, append_throttle: append_throttle.clone() };
+        let disk_space = Arc::new(DiskSpace::new(group, host.store().clone(), options.disk_reserve_bytes));
+        let network = Network {
+            peers: host.peers().clone(),
+            identity,
+            append_throttle: append_throttle.clone(),
+            disk_space: disk_space.clone(),
+        };
         let failure = applier.failure.clone();
         let storage = LogStorage::new(&applier, environment.clone());
         let failed = |reason: String| match failure.get() {
@@ -117,6 +124,7 @@ impl Replica {
         let raft = openraft::Raft::new(replica.0, config, network, storage, Adapter(applier.clone())).await;
         let raft = raft.map_err(|e| failed(e.to_string()))?;
         append_throttle.engine.get_or_init(|| raft.server_metrics());
+        disk_space.engine.get_or_init(|| raft.metrics());
 
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
@@ -136,6 +144,7 @@ impl Replica {
             raft: raft.clone(),
             no_votes_until,
             vote_floor: vote_floor.clone(),
+            disk_space: disk_space.clone(),
             last_heartbeat: EngineClock::start(&raft, host, &tasks, &stop),
             leadership: leadership.clone(),
             forwarded: forwarded.clone(),
@@ -161,6 +170,7 @@ impl Replica {
             lease: lease.clone(),
             calls: Arc::new(calls),
             vote_floor,
+            disk_space,
             environment,
             permits: Arc::new(Semaphore::new(PROPOSAL_PERMITS as usize)),
             // Register only now, so that incoming requests find a recovered log and state machine.
@@ -246,7 +256,7 @@ impl Replica {
             self.raft.runtime_config().elect(true);
             return Ok(());
         }
-        // A candidate votes for itself, which would violate the lease or the floor just like a vote for another replica.
+        // A candidate votes for itself, which would violate the lease or the floor like any other vote.
         let raft = self.raft.clone();
         self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(async move {
             // A rebuild fails only if the store does, which the store reports.

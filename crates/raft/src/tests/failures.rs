@@ -62,7 +62,7 @@ async fn group_failure_does_not_affect_other_groups() {
     let other_id = GroupId::Catalog;
     let roll = fanfare_log::RollPolicy { segment_bytes: 4096, age_ms: u64::MAX };
     let log = node.store.open_log(&other_id.to_string(), 1, roll).unwrap();
-    let options = GroupOptions { checkpoint_interval_ms: 20, snapshot_entries: 50 };
+    let options = GroupOptions { checkpoint_interval_ms: 20, snapshot_entries: 50, disk_reserve_bytes: 0 };
     let machine = Ledger::anchored(Arc::default());
     let other = Group::open(&node.host, other_id, ReplicaId(1), log, machine, options).await.unwrap();
     other.initialize(vec![super::node::member(1)]).await.unwrap();

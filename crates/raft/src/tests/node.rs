@@ -17,6 +17,7 @@ use crate::{
 
 /// A timeout that is generous even on a busy machine.
 pub(super) const DEADLINE: Duration = Duration::from_secs(60);
+pub(super) const RESERVE_BYTES: u64 = 1 << 20;
 pub(super) const GROUP: GroupId = GroupId::Partition(PartitionId { stream: Stream::Events, index: 0 });
 
 /// The files of one replica.
@@ -122,7 +123,11 @@ impl Node {
             transport,
             Environment::system(),
         );
-        let options = GroupOptions { checkpoint_interval_ms: 20, snapshot_entries: 50 };
+        let options = GroupOptions {
+            checkpoint_interval_ms: 20,
+            snapshot_entries: 50,
+            disk_reserve_bytes: RESERVE_BYTES,
+        };
         match Group::open(&host, GROUP, ReplicaId(replica), log, machine(calls.clone()), options).await {
             Ok(group) => Ok(Self { files, replica, calls, store, host, group }),
             Err(error) => {

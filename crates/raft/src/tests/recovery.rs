@@ -272,7 +272,7 @@ async fn unreadable_checkpoint_fails_only_its_group() {
     let host = Host::without_peers(store.clone(), Environment::system());
     let roll = RollPolicy { segment_bytes: files.segment_bytes, age_ms: u64::MAX };
     let log = store.open_log(&GroupId::Catalog.to_string(), 1, roll).unwrap();
-    let options = GroupOptions { checkpoint_interval_ms: 20, snapshot_entries: 50 };
+    let options = GroupOptions { checkpoint_interval_ms: 20, snapshot_entries: 50, disk_reserve_bytes: 0 };
     let machine = Ledger::anchored(Arc::default());
     let other = Group::open(&host, GroupId::Catalog, ReplicaId(1), log, machine, options).await.unwrap();
     other.initialize(vec![member(1)]).await.unwrap();

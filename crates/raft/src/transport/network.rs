@@ -28,6 +28,7 @@ use crate::{
     engine::entry::{NodeAddress, Snapshot, Types, Vote},
     id::{Identity, ReplicaId},
     transport::{
+        disk_space::DiskSpace,
         peer::{Peer, PeerError, Peers, TrafficClass},
         rpc,
     },
@@ -38,6 +39,7 @@ pub(crate) struct Network {
     pub(crate) peers: Arc<Peers>,
     pub(crate) identity: Identity,
     pub(crate) append_throttle: AppendThrottle,
+    pub(crate) disk_space: Arc<DiskSpace>,
 }
 
 impl Network {
@@ -48,6 +50,7 @@ impl Network {
             peer,
             class,
             append_throttle: self.append_throttle.clone(),
+            disk_space: self.disk_space.clone(),
             transfer: None,
         }
     }
@@ -75,6 +78,7 @@ pub(crate) struct Client {
     peer: Peer,
     class: TrafficClass,
     append_throttle: AppendThrottle,
+    disk_space: Arc<DiskSpace>,
     /// The most recent transfer, which is resumed if the same snapshot is sent again.
     transfer: Option<SnapshotTransfer>,
 }
@@ -112,7 +116,10 @@ impl RaftNetworkV2<Types> for Client {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let body = rpc::encode_heartbeat(request);
-        self.call(RPCTypes::AppendEntries, body, option.hard_ttl(), rpc::decode_appended).await
+        let (response, is_full) =
+            self.call(RPCTypes::AppendEntries, body, option.hard_ttl(), rpc::decode_appended).await?;
+        self.disk_space.note_follower(self.peer.to, is_full);
+        Ok(response)
     }
 
     fn stream_append<'s, S>(
@@ -131,7 +138,13 @@ impl RaftNetworkV2<Types> for Client {
             // stream.
             return stream_append_sequential(self, input, option);
         }
-        let appended = AppendStream::new(self.peer.clone(), self.append_throttle.clone(), input).responses();
+        let appended = AppendStream::new(
+            self.peer.clone(),
+            self.append_throttle.clone(),
+            self.disk_space.clone(),
+            input,
+        )
+        .responses();
         Box::pin(async move { Ok(appended) })
     }
 

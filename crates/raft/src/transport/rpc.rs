@@ -85,6 +85,8 @@ pub(crate) struct StreamedAppend {
     pub(crate) stream: SequenceId,
     /// 0 for the first append of the stream.
     pub(crate) number: u64,
+    /// True if the leader has stopped accepting data, so that a follower with a full disk may catch up.
+    pub(crate) may_use_reserve: bool,
     pub(crate) request: AppendEntriesRequest<Types>,
 }
 
@@ -95,7 +97,13 @@ impl Request {
             HEARTBEAT => Self::Heartbeat(take_heartbeat(&mut from)?),
             APPEND => {
                 let (stream, number) = (take_sequence(&mut from)?, codec::take_u64(&mut from)?);
-                Self::Append(StreamedAppend { stream, number, request: take_append(&mut from)? })
+                let may_use_reserve = codec::take_bool(&mut from)?;
+                Self::Append(StreamedAppend {
+                    stream,
+                    number,
+                    may_use_reserve,
+                    request: take_append(&mut from)?,
+                })
             }
             VOTE => Self::Vote(take_vote_request(&mut from)?),
             PRE_VOTE => Self::PreVote(take_vote_request(&mut from)?),
@@ -123,6 +131,7 @@ pub(crate) fn encode_append(append: StreamedAppend) -> Payload {
     let mut head = vec![VERSION, APPEND];
     put_sequence(&mut head, append.stream);
     head.put_u64_le(append.number);
+    head.put_u8(u8::from(append.may_use_reserve));
     put_append(head, append.request)
 }
 
@@ -263,8 +272,9 @@ pub(crate) fn decode_index(mut from: Bytes) -> Result<u64, Malformed> {
     Ok(index)
 }
 
-pub(crate) fn encode_appended(response: &AppendEntriesResponse<Types>) -> Bytes {
-    let mut out = vec![VERSION];
+/// Encodes the response to a heartbeat, and whether the follower's disk is full.
+pub(crate) fn encode_appended(response: &AppendEntriesResponse<Types>, is_full: bool) -> Bytes {
+    let mut out = vec![VERSION, u8::from(is_full)];
     match response {
         AppendEntriesResponse::Success => out.put_u8(0),
         AppendEntriesResponse::PartialSuccess(upto) => {
@@ -280,8 +290,9 @@ pub(crate) fn encode_appended(response: &AppendEntriesResponse<Types>) -> Bytes 
     out.into()
 }
 
-pub(crate) fn decode_appended(mut from: Bytes) -> Result<AppendEntriesResponse<Types>, Malformed> {
+pub(crate) fn decode_appended(mut from: Bytes) -> Result<(AppendEntriesResponse<Types>, bool), Malformed> {
     codec::expect_version(&mut from, VERSION, "response version")?;
+    let is_full = codec::take_bool(&mut from)?;
     let response = match codec::take_u8(&mut from)? {
         0 => AppendEntriesResponse::Success,
         1 => AppendEntriesResponse::PartialSuccess(encoding::take_log_id_option(&mut from)?),
@@ -290,7 +301,7 @@ pub(crate) fn decode_appended(mut from: Bytes) -> Result<AppendEntriesResponse<T
         _ => return Err(Malformed("response kind")),
     };
     codec::finish(from, "response")?;
-    Ok(response)
+    Ok((response, is_full))
 }
 
 /// Encodes the response to one append in a stream.

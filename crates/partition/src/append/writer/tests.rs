@@ -196,7 +196,11 @@ async fn open_group(
     let log: Log = store.open_log(&group.to_string(), replica, roll).unwrap();
     // No replica loses leadership because a test machine is busy.
     let timing = Timing { heartbeat_ms: 100, election_min_ms: 1_000, election_max_ms: 2_000 };
-    let options = GroupOptions { checkpoint_interval_ms: 20, snapshot_entries: u64::MAX };
+    let options = GroupOptions {
+        checkpoint_interval_ms: 20,
+        snapshot_entries: u64::MAX,
+        disk_reserve_bytes: RESERVE_BYTES,
+    };
     let transport = network.transport(replica);
     let host = Host::new(
         HostOptions { timing, catch_up_bytes: None },

@@ -1,6 +1,6 @@
 //! Receives append streams. One task per sender passes requests to openraft and responds in order.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use fanfare_environment::{Bug, planted};
 use futures_util::{
@@ -19,6 +19,7 @@ use crate::{
     engine::entry::Types,
     storage::apply::Adapter,
     transport::{
+        disk_space::DiskSpace,
         network::WINDOW_APPENDS_MAX,
         peer::MessageKind,
         rpc::{self, Request, SequenceId, StreamedAppend},
@@ -33,6 +34,7 @@ type EngineResponse = Result<StreamAppendResult<Types>, Fatal<Types>>;
 /// Processes the appends from one sender.
 pub(super) struct AppendReceiver {
     raft: openraft::Raft<Types, Adapter>,
+    disk_space: Arc<DiskSpace>,
     queue: mpsc::Receiver<IncomingRequest>,
     current: Option<ReceivedStream>,
 }
@@ -54,8 +56,12 @@ enum ReceiverStep {
 }
 
 impl AppendReceiver {
-    pub(super) fn new(raft: openraft::Raft<Types, Adapter>, queue: mpsc::Receiver<IncomingRequest>) -> Self {
-        Self { raft, queue, current: None }
+    pub(super) fn new(
+        raft: openraft::Raft<Types, Adapter>,
+        disk_space: Arc<DiskSpace>,
+        queue: mpsc::Receiver<IncomingRequest>,
+    ) -> Self {
+        Self { raft, disk_space, queue, current: None }
     }
 
     pub(super) async fn run(mut self) {
@@ -104,7 +110,7 @@ impl AppendReceiver {
             self.current = Some(ReceivedStream::begin(&self.raft, append.stream));
         }
         let stream = self.current.as_mut().expect("the stream was started above");
-        stream.take(request, append).await;
+        stream.take(request, append, &self.disk_space).await;
     }
 }
 
@@ -119,8 +125,8 @@ impl ReceivedStream {
         Self { id, next_number: 0, requests: Some(requests), responses, pending_requests: VecDeque::new() }
     }
 
-    async fn take(&mut self, request: IncomingRequest, append: StreamedAppend) {
-        let StreamedAppend { stream, number, request: entries } = append;
+    async fn take(&mut self, request: IncomingRequest, append: StreamedAppend, disk_space: &DiskSpace) {
+        let StreamedAppend { stream, number, may_use_reserve, request: entries } = append;
         if stream != self.id || number < self.next_number {
             // Ignore duplicates, whose originals get the response, and leftovers from an abandoned stream.
             return;
@@ -137,6 +143,10 @@ impl ReceivedStream {
         if self.pending_requests.len() == WINDOW_APPENDS_MAX {
             self.requests = None;
             return request.reject("the sender exceeded the append window").await;
+        }
+        if !disk_space.admit(&entries.entries, may_use_reserve) {
+            self.requests = None;
+            return request.reject("the disk is full").await;
         }
         ack_if_planted(&request, &entries).await;
         // The queue holds a full window, so this fails only if it is closed.
@@ -180,8 +190,6 @@ async fn ack_if_planted(request: &IncomingRequest, append: &AppendEntriesRequest
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use fanfare_log::Payload;
     use fanfare_model::PartitionId;
     use futures_util::future::BoxFuture;

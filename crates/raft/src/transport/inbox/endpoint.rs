@@ -25,6 +25,7 @@ use crate::{
     id::ReplicaId,
     storage::{apply::Adapter, vote_floor::VoteFloor},
     transport::{
+        disk_space::DiskSpace,
         network::WINDOW_APPENDS_MAX,
         peer::TrafficClass,
         rpc::{self, Condition, Request, Status},
@@ -63,6 +64,7 @@ pub(crate) struct EndpointParts {
     /// before it restarted.
     pub(crate) no_votes_until: Option<Instant>,
     pub(crate) vote_floor: Arc<VoteFloor>,
+    pub(crate) disk_space: Arc<DiskSpace>,
     /// Arrival time of the last heartbeat that this replica accepted.
     pub(crate) last_heartbeat: watch::Sender<Option<Instant>>,
     pub(crate) leadership: Leadership,
@@ -131,7 +133,7 @@ impl Endpoint {
                 if matches!(response, Ok(AppendEntriesResponse::Success)) {
                     self.parts.last_heartbeat.send_replace(Some(arrived));
                 }
-                response.map(|r| rpc::encode_appended(&r))
+                response.map(|r| rpc::encode_appended(&r, self.parts.disk_space.is_full()))
             }
             Request::Vote(_) | Request::PreVote(_) if self.must_withhold_vote().await => {
                 return Err(RejectionReason("the replica restarted less than one leader lease ago"));
@@ -200,7 +202,7 @@ impl Endpoint {
     }
 
     fn start_receiver(&self, class: TrafficClass) -> mpsc::Sender<IncomingRequest> {
-        let EndpointParts { raft, stop, tasks, transfers, .. } = self.parts.clone();
+        let EndpointParts { raft, stop, tasks, transfers, disk_space, .. } = self.parts.clone();
         if class == TrafficClass::Snapshot {
             let (sender, queue) = mpsc::channel(CHUNK_QUEUE_MAX);
             let receiver = SnapshotReceiver::new(raft, queue, transfers);
@@ -208,7 +210,7 @@ impl Endpoint {
             return sender;
         }
         let (sender, queue) = mpsc::channel(APPEND_QUEUE_MAX);
-        let receiver = AppendReceiver::new(raft, queue);
+        let receiver = AppendReceiver::new(raft, disk_space, queue);
         tasks.spawn(async move { stop.run_until_cancelled(receiver.run()).await });
         sender
     }

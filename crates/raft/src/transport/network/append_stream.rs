@@ -1,6 +1,6 @@
 //! Sends an append stream: pipelined AppendEntries requests to one follower, with responses in order.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{
@@ -22,6 +22,7 @@ use super::{AppendThrottle, rpc_error};
 use crate::{
     engine::entry::Types,
     transport::{
+        disk_space::{DiskSpace, data_bytes},
         peer::{Peer, PeerError, PendingResponse, TrafficClass},
         rpc::{self, SequenceId, StreamedAppend},
     },
@@ -52,6 +53,7 @@ struct InFlightAppend {
 pub(super) struct AppendStream<S> {
     peer: Peer,
     append_throttle: AppendThrottle,
+    disk_space: Arc<DiskSpace>,
     id: SequenceId,
     next_number: u64,
     /// `None` once the input is exhausted or the stream has failed.
@@ -78,11 +80,17 @@ impl<S> AppendStream<S>
 where
     S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
 {
-    pub(super) fn new(peer: Peer, append_throttle: AppendThrottle, input: S) -> Self {
+    pub(super) fn new(
+        peer: Peer,
+        append_throttle: AppendThrottle,
+        disk_space: Arc<DiskSpace>,
+        input: S,
+    ) -> Self {
         let id = peer.requests.sequence();
         Self {
             peer,
             append_throttle,
+            disk_space,
             id,
             next_number: 0,
             input: Some(input),
@@ -154,7 +162,20 @@ where
 
     fn begin(&mut self, request: AppendEntriesRequest<Types>) {
         debug_assert!(self.sending.is_none(), "appends are sent one after another");
-        let append = StreamedAppend { stream: self.id, number: self.next_number, request };
+        let needs_reserve =
+            self.disk_space.is_follower_full(self.peer.to) && data_bytes(&request.entries) > 0;
+        if needs_reserve && !self.disk_space.is_group_full() {
+            // The follower would reject the append. This error makes openraft back off.
+            let reason = "its disk is full".to_owned();
+            self.sending = Some(Box::pin(async { Err(PeerError::Unreachable { reason }) }));
+            return;
+        }
+        let append = StreamedAppend {
+            stream: self.id,
+            number: self.next_number,
+            may_use_reserve: needs_reserve,
+            request,
+        };
         self.next_number += 1;
         let body = rpc::encode_append(append);
         let (peer, bytes) = (self.peer.clone(), body.len());

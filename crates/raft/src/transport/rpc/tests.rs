@@ -16,7 +16,7 @@ fn decoded(body: &Payload) -> Request {
 const STREAM: SequenceId = SequenceId { session: 7, number: 8 };
 
 fn streamed(request: AppendEntriesRequest<Types>) -> Payload {
-    encode_append(StreamedAppend { stream: STREAM, number: 3, request })
+    encode_append(StreamedAppend { stream: STREAM, number: 3, may_use_reserve: true, request })
 }
 
 fn append() -> AppendEntriesRequest<Types> {
@@ -36,7 +36,7 @@ fn append() -> AppendEntriesRequest<Types> {
 #[test]
 fn append_round_trips() {
     let Request::Append(streamed) = decoded(&streamed(append())) else { panic!("not an append") };
-    assert_eq!((streamed.stream, streamed.number), (STREAM, 3));
+    assert_eq!((streamed.stream, streamed.number, streamed.may_use_reserve), (STREAM, 3, true));
     let received = streamed.request;
     let sent = append();
     assert_eq!(
@@ -133,7 +133,7 @@ fn responses_round_trip() {
         AppendEntriesResponse::HigherVote(vote()),
     ];
     for response in appended {
-        assert_eq!(decode_appended(encode_appended(&response)), Ok(response));
+        assert_eq!(decode_appended(encode_appended(&response, true)), Ok((response, true)));
     }
     let voted = VoteResponse::new(vote(), upto, true);
     assert_eq!(decode_voted(encode_voted(&voted)), Ok(voted));
