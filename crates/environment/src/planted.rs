@@ -51,6 +51,8 @@ bugs! {
     ReadUnconfirmed,
     /// A follower obtains the read index from the leader but does not wait until it has applied that index.
     ReadBeforeApplied,
+    /// A follower's read shares a ReadIndex round that started before the read did.
+    ReadSharesEarlierRound,
     /// Installing a snapshot advances the log position but does not restore the state.
     SnapshotStateForgotten,
     /// Entries that a snapshot already includes are applied again.
@@ -61,6 +63,10 @@ bugs! {
     LostReplicaCounts,
     /// Events are acknowledged when they are proposed.
     AckBeforeCommit,
+    /// After a leader change, a new append is sent ahead of the earlier ones that have to be resent.
+    ResendOvertaken,
+    /// If a batch on a stream has an unknown outcome, all of its events except the first are reported as aborted.
+    UnknownReportedAsAborted,
     /// A catalog change is acknowledged when it is proposed.
     ChangeBeforeCommit,
     /// The dedup window is empty after a restart.

@@ -185,11 +185,7 @@ impl Partition {
         if !order.is_open() {
             return Err(AppendError::EarlierFailed { partition: self.id });
         }
-        let queued = self.append_queue()?.push(batch, Some(&mut *order));
-        if queued.as_ref().is_err_and(AppendError::is_retryable) {
-            order.reject();
-        }
-        queued
+        self.append_queue()?.push(batch, Some(order))
     }
 
     fn append_queue(&self) -> Result<&AppendQueue, AppendError> {

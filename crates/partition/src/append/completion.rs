@@ -3,7 +3,10 @@
 use fanfare_model::{Offset, PartitionId};
 use tokio::sync::oneshot;
 
-use crate::{AppendError, append::order::OrderToken};
+use crate::{
+    AppendError,
+    append::order::{Blocked, OrderToken, Route, RunPosition},
+};
 
 /// The result of a committed append. Indexes refer to events in the batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,8 +66,16 @@ impl AppendCompletion {
         self.is_unknown = true;
     }
 
-    pub(crate) fn order(&self) -> Option<&OrderToken> {
-        self.order.as_ref()
+    /// See [`OrderToken::dispatch`]. An unordered append forms a run of its own.
+    ///
+    /// # Errors
+    /// Returns the error with which to complete the append instead of sending it.
+    pub(crate) fn dispatch(&self, route: Route, new_run: u64) -> Result<RunPosition, AppendError> {
+        let Some(order) = &self.order else { return Ok(RunPosition { run: new_run, index: 0 }) };
+        order.dispatch(route, new_run).map_err(|blocked| match blocked {
+            Blocked::EarlierFailed => AppendError::EarlierFailed { partition: self.partition },
+            Blocked::WouldOvertake => AppendError::NotLeader { partition: self.partition, leader: None },
+        })
     }
 
     /// Returns true if the producer has stopped waiting for the result.
@@ -72,13 +83,7 @@ impl AppendCompletion {
         self.outcome.is_closed()
     }
 
-    /// Returns true if an earlier append in the same sequence failed with a retryable error.
-    pub(crate) fn is_invalidated(&self) -> bool {
-        self.order.as_ref().is_some_and(OrderToken::is_invalidated)
-    }
-
-    /// Sends the result to the producer. A retryable failure invalidates the sequence, so that later appends cannot
-    /// overtake the retry.
+    /// Sends the result to the producer. A failure closes the sequence, so that later appends cannot overtake a retry.
     pub(crate) fn complete(self, outcome: Result<Appended, AppendError>) {
         let Self { partition, is_unknown, order, outcome: sender } = self;
         let outcome = match outcome {
@@ -86,13 +91,11 @@ impl AppendCompletion {
             Err(_) if is_unknown => Err(AppendError::Unknown { partition }),
             outcome => outcome,
         };
-        if outcome.as_ref().is_err_and(AppendError::is_retryable)
-            && let Some(order) = &order
-        {
-            order.invalidate();
+        // Update the sequence first, because the producer's next append depends on it.
+        match order {
+            Some(order) if outcome.is_ok() => order.commit(),
+            failed => drop(failed),
         }
-        // Release the token first, so that the producer can use a different path for its next append.
-        drop(order);
         // The producer may have dropped its `PendingAppend`.
         drop(sender.send(outcome));
     }

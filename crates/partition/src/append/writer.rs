@@ -35,6 +35,7 @@ use crate::{
         clock::AppendClock,
         dedup::{CommittedEvent, HashSeed, InflightIds},
         disk_condition::{DiskCondition, LeaderDisk},
+        order::Route,
         queued::{Request, WaitingAppend, reject, role_error},
         quota::{AccountBytes, Quotas},
     },
@@ -162,17 +163,24 @@ impl Writer {
     fn can_propose(&self) -> bool {
         // This includes an expired lease, so that queued batches are not held here until a quorum responds again.
         let same_term = || !self.offsets_unknown && self.role.borrow().elected_term() == Some(self.term);
-        self.inflight.is_empty() || (self.inflight.len() < INFLIGHT_ENTRIES_MAX && same_term())
+        self.inflight.is_empty()
+            || (self.inflight.len() < INFLIGHT_ENTRIES_MAX && same_term() && !self.was_interrupted())
+    }
+
+    /// Returns true if this replica leads again after its role changed with entries in flight. Raft may have rejected
+    /// one of them in the meantime, and a new entry would overtake its retry.
+    fn was_interrupted(&self) -> bool {
+        let role = self.role.borrow();
+        matches!(*role, Role::Leader { .. }) && role.has_changed()
     }
 
     async fn hand_over(&mut self, first: Request) {
         let requests = self.collect_requests(first);
         // Read the role once, so that the whole entry is built for one term. Raft rejects the proposal in any other
         // term.
-        let term = match *self.role.borrow() {
-            Role::Leader { term } => term,
-            role => return self.pass_on(requests, role),
-        };
+        let role =
+            if self.inflight.is_empty() { *self.role.borrow_and_update() } else { *self.role.borrow() };
+        let Role::Leader { term } = role else { return self.pass_on(requests, role) };
         let condition = self.disk.condition();
         if condition != DiskCondition::Well {
             self.disk.start_leadership_transfer(&self.parts.group, &self.parts.tasks);
@@ -190,9 +198,8 @@ impl Writer {
                 self.inflight_ids.is_empty(),
                 "invariant violation: event ids are in flight without an entry"
             );
-        } else if term != self.term {
-            // The term ended after `can_propose`. Offsets predicted from the in-flight entries are not valid in the new
-            // term.
+        } else if term != self.term || self.was_interrupted() {
+            // The role changed after `can_propose`, so offsets predicted from the in-flight entries may be wrong.
             let error = AppendError::NotLeader { partition: self.parts.id, leader: None };
             return reject(requests, &error);
         }
@@ -200,10 +207,9 @@ impl Writer {
         let mut acks = Vec::with_capacity(requests.len());
         for request in requests {
             // Check now rather than at enqueue time, because an earlier batch in the sequence may have failed since.
-            if request.completion.is_invalidated() {
-                request.completion.complete(Err(AppendError::EarlierFailed { partition: self.parts.id }));
-            } else {
-                acks.extend(self.plan_ack(request, &mut entry));
+            match request.completion.dispatch(Route::Local { term }, 0) {
+                Ok(_) => acks.extend(self.plan_ack(request, &mut entry)),
+                Err(error) => request.completion.complete(Err(error)),
             }
         }
         if acks.is_empty() {

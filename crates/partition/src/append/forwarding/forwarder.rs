@@ -1,304 +1,289 @@
-//! The task that hands appends to the leader when another replica leads, or nobody does yet.
+//! The task that sends appends to the leader when this replica is a follower, and holds them during an election.
 //!
-//! It takes one append after the other, so that each waits at most for the election that the one before waited for. Appends
-//! go to one leader at a time. When a leader does not take an append, or is gone without an answer, all that it has not
-//! answered comes back, and is sent to the next one in the same order, before anything else. That is safe for an append that
-//! was committed, too: the next leader knows its identities.
+//! Appends leave from the front of one queue, through a pipeline to one leader at a time. If that leader rejects an
+//! append because it no longer leads, or does not respond, the pipeline is closed and its unacknowledged appends return
+//! to the front of the queue in their original order. Resending is safe even if an append was committed, because the
+//! next leader deduplicates it.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
+use fanfare_environment::{Bug, planted};
 use fanfare_model::PartitionId;
 use fanfare_raft::{ForwardedResponse, Group, PeerError, ReplicaId, Role};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, Semaphore, mpsc, watch},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch},
     time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::message::{self, AppendPlace};
+use super::message;
 use crate::{
     AppendError, Appended,
-    append::queued::{Request, WaitingAppend},
+    append::{
+        order::Route,
+        queued::{Request, WaitingAppend},
+    },
     machine::Machine,
 };
 
-/// Appends that a leader has not answered.
-const UNANSWERED_MAX: usize = 256;
-/// Time for the answers of a leader that leads no more. What it has not answered by then has an unknown outcome.
-const FORMER_LEADER_WAIT: Duration = Duration::from_millis(250);
-/// Longest wait for the answer of a leader that goes on leading. An answer that is lost on the way never comes; the outcome
-/// is unknown then, and a repeat of the append finds out.
-const ANSWER_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Pause before an append is sent again.
-const RESEND: Duration = Duration::from_millis(20);
+/// Maximum number of appends that are awaiting the leader's response.
+const INFLIGHT_MAX: usize = 256;
+/// How long a closing pipeline waits for its responses. The remaining appends have an unknown outcome.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long an append waits for its response while the leader stays the same. The response may have been lost.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const RESEND_DELAY: Duration = Duration::from_millis(20);
 
 pub(crate) struct ForwarderParts {
     pub(crate) id: PartitionId,
     pub(crate) group: Group<Machine>,
-    /// The writer of this replica, for when it leads.
+    /// The local writer, which receives the appends if this replica becomes the leader.
     pub(crate) writer: mpsc::Sender<Request>,
-    /// Tells the orders of this start from those of an earlier one.
+    /// See [`ForwardingParts::session`](super::ForwardingParts::session).
     pub(crate) session: u64,
-    /// Runs the tasks that wait for answers.
+    /// Runs the tasks that wait for responses.
     pub(crate) tasks: TaskTracker,
     pub(crate) stop: CancellationToken,
 }
 
-pub(crate) struct LeaderForwarder {
+pub(crate) struct Forwarder {
     parts: ForwarderParts,
     role: watch::Receiver<Role>,
     inbox: mpsc::Receiver<WaitingAppend>,
-    orders: u64,
-    /// Appends that were sent, which is the number of the next one.
-    sent: u64,
-    window: Arc<Semaphore>,
-    returned: Arc<ReturnedAppends>,
-    route: Option<Route>,
+    /// The appends to send before any in `inbox`, oldest first. It holds at most one pipeline's appends and one more.
+    queue: VecDeque<WaitingAppend>,
+    pipeline: Option<Pipeline>,
+    /// The number of send attempts so far. Pipelines and runs use the number of their first attempt as their ID.
+    attempts: u64,
 }
 
-/// Appends that a leader did not take, by their numbers.
-#[derive(Default)]
-struct ReturnedAppends {
-    appends: Mutex<BTreeMap<u64, WaitingAppend>>,
-    /// There are some.
-    any: Notify,
-}
-
-/// The appends that go to one leader.
-struct Route {
+/// The appends in flight to one remote leader.
+struct Pipeline {
+    id: u64,
     leader: ReplicaId,
-    given_up: CancellationToken,
-    unanswered: TaskTracker,
+    window: Arc<Semaphore>,
+    /// Tracks the tasks that wait for responses.
+    inflight: TaskTracker,
+    /// Makes those tasks stop waiting.
+    abort: CancellationToken,
+    retries: Arc<Retries>,
 }
 
+/// The appends of one pipeline that have to be resent.
+#[derive(Default)]
+struct Retries {
+    /// Keyed by attempt number, which is the order in which they were sent.
+    appends: Mutex<BTreeMap<u64, WaitingAppend>>,
+    /// Cancelled when the first append is added.
+    needed: CancellationToken,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Leader {
-    Here,
-    At(ReplicaId),
+    Local,
+    Remote(ReplicaId),
 }
 
-impl LeaderForwarder {
+impl Forwarder {
     pub(crate) fn new(parts: ForwarderParts, inbox: mpsc::Receiver<WaitingAppend>) -> Self {
-        let window = Arc::new(Semaphore::new(UNANSWERED_MAX));
-        let (role, returned) = (parts.group.role(), Arc::default());
-        Self { parts, role, inbox, orders: 0, sent: 0, window, returned, route: None }
+        let role = parts.group.role();
+        Self { parts, role, inbox, queue: VecDeque::new(), pipeline: None, attempts: 0 }
     }
 
-    /// Runs until the inbox is closed, or stopped; then refuses what waits.
+    /// Runs until the inbox is closed or the partition stops, then rejects the remaining appends.
     pub(crate) async fn run(mut self) {
-        let (stop, returned) = (self.parts.stop.clone(), self.returned.clone());
-        let mut role = self.role.clone();
         loop {
-            let leader = self.route.as_ref().map(|route| route.leader);
-            let next = tokio::select! {
+            let has_next = !self.queue.is_empty();
+            let pipeline = self.pipeline.as_ref();
+            tokio::select! {
                 biased;
-                () = stop.cancelled() => break,
-                () = returned.any.notified() => None,
-                // The former leader may hang without an answer, and producers that wait for it send nothing new.
-                () = is_succeeded(&mut role, leader) => {
-                    self.leave_route().await;
-                    None
-                }
-                next = self.inbox.recv() => match next {
-                    Some(next) => Some(next),
+                () = self.parts.stop.cancelled() => break,
+                () = obsolete(pipeline, &mut self.role) => self.close_pipeline().await,
+                permit = capacity(pipeline), if has_next => self.dispatch_next(permit).await,
+                next = self.inbox.recv(), if !has_next => match next {
+                    Some(next) => self.queue.push_back(next),
                     None => break,
                 },
-            };
-            self.send_again().await;
-            if let Some(next) = next {
-                self.take(next).await;
             }
         }
-        self.leave_route().await;
+        self.close_pipeline().await;
         self.inbox.close();
-        for append in self.returned.take() {
-            append.request.completion.complete(Err(self.no_leader()));
+        while let Some(append) = self.queue.pop_front() {
+            self.reject(append.request);
         }
         while let Some(append) = self.inbox.recv().await {
-            append.request.completion.complete(Err(self.no_leader()));
+            self.reject(append.request);
         }
     }
 
-    /// Sends what came back, before anything newer.
-    async fn send_again(&mut self) {
-        while !self.returned.appends.lock().is_empty() {
-            // All that the leader was sent is answered or has come back then.
-            self.leave_route().await;
-            self.parts.stop.run_until_cancelled(sleep(RESEND)).await;
-            let returned = self.returned.take();
-            for order in returned.iter().filter_map(|append| append.request.completion.order()) {
-                order.forget_forwarded();
-            }
-            for append in returned {
-                self.take(append).await;
-            }
+    /// Sends or rejects the append at the front of the queue. If the leader has changed, closes the pipeline instead,
+    /// which can put earlier appends at the front.
+    async fn dispatch_next(&mut self, permit: Option<OwnedSemaphorePermit>) {
+        let Some(deadline) = self.queue.front().map(|append| append.until) else { return };
+        let leader = self.leader(deadline).await;
+        if let (Some(leader), Some(pipeline)) = (leader, &self.pipeline)
+            && leader != Leader::Remote(pipeline.leader)
+        {
+            return self.close_pipeline().await;
         }
-    }
-
-    async fn take(&mut self, mut append: WaitingAppend) {
-        loop {
-            let Some(leader) = self.leader(append.until).await else {
-                return append.request.completion.complete(Err(self.no_leader()));
-            };
-            // The caller may have acted as if the append were lost: it must not come late.
-            if append.request.completion.is_abandoned() {
-                return append.request.completion.complete(Err(self.no_leader()));
-            }
-            let goes_on =
-                matches!(&self.route, Some(route) if matches!(leader, Leader::At(to) if to == route.leader));
-            if !goes_on {
-                self.leave_route().await;
-            }
-            // Asked now and not when it was queued: an earlier append of the same order may have failed in the meantime.
-            if append.request.completion.is_invalidated() {
-                let error = AppendError::EarlierFailed { partition: self.parts.id };
-                return append.request.completion.complete(Err(error));
-            }
-            let leader = match leader {
-                Leader::At(leader) => leader,
-                Leader::Here => {
-                    if let Err(mpsc::error::SendError(request)) = self.parts.writer.send(append.request).await
-                    {
-                        request.completion.complete(Err(self.no_leader()));
-                    }
-                    return;
+        let Some(append) = self.queue.pop_front() else { return };
+        // A producer that stopped waiting may have moved on, so its append must not be committed late.
+        match leader.filter(|_| !append.request.completion.is_abandoned()) {
+            None => self.reject(append.request),
+            Some(Leader::Remote(leader)) => self.forward(leader, append, permit).await,
+            Some(Leader::Local) => {
+                if let Err(mpsc::error::SendError(request)) = self.parts.writer.send(append.request).await {
+                    self.reject(request);
                 }
-            };
-            match self.send(leader, append).await {
-                None => return,
-                Some(unsent) => append = unsent,
             }
-            let pause = sleep_until(append.until.min(Instant::now() + RESEND));
-            self.parts.stop.run_until_cancelled(pause).await;
         }
     }
 
-    /// The replica that leads; none if there is none in time.
-    async fn leader(&mut self, until: Instant) -> Option<Leader> {
-        let known = self
-            .role
-            .wait_for(|role| matches!(role, Role::Leader { .. } | Role::Follower { .. } | Role::Failed));
-        let role = tokio::select! {
+    /// Waits until a leader is known. Returns `None` at the deadline, or if this replica has stopped.
+    async fn leader(&mut self, deadline: Instant) -> Option<Leader> {
+        let known = self.role.wait_for(|role| Leader::of(*role).is_some() || *role == Role::Failed);
+        tokio::select! {
             biased;
-            () = self.parts.stop.cancelled() => return None,
-            () = sleep_until(until) => return None,
-            role = known => *role.ok()?,
+            () = self.parts.stop.cancelled() => None,
+            () = sleep_until(deadline) => None,
+            role = known => Leader::of(*role.ok()?),
+        }
+    }
+
+    /// Sends the append to `leader`, opening a pipeline if there is none. Does not wait for the response.
+    async fn forward(
+        &mut self,
+        leader: ReplicaId,
+        append: WaitingAppend,
+        permit: Option<OwnedSemaphorePermit>,
+    ) {
+        self.attempts += 1;
+        let (attempt, partition, session) = (self.attempts, self.parts.id, self.parts.session);
+        let pipeline = self.pipeline.get_or_insert_with(|| Pipeline::new(attempt, leader));
+        let route = Route::Remote { session, pipeline: pipeline.id };
+        let position = match append.request.completion.dispatch(route, attempt) {
+            Ok(position) => position,
+            Err(error) => return append.request.completion.complete(Err(error)),
         };
-        match role {
-            Role::Leader { .. } => Some(Leader::Here),
-            Role::Follower { leader } => Some(Leader::At(leader)),
-            Role::Unknown | Role::LeaseExpired { .. } | Role::Failed => None,
-        }
-    }
-
-    /// Waits for the answers of the former leader, and gives up what it does not answer.
-    async fn leave_route(&mut self) {
-        let Some(Route { given_up, unanswered, .. }) = self.route.take() else { return };
-        unanswered.close();
-        if timeout(FORMER_LEADER_WAIT, unanswered.wait()).await.is_err() {
-            given_up.cancel();
-            unanswered.wait().await;
-        }
-    }
-
-    /// Sends the append to the leader; gives it back if it was certainly not sent.
-    async fn send(&mut self, leader: ReplicaId, append: WaitingAppend) -> Option<WaitingAppend> {
-        let room = self.window.clone().acquire_owned().await.expect("the window is never closed");
-        let place = self.place_of(&append.request);
-        // A copy of the lines and none of the events: the batch is sent again if this leader does not take it.
-        let message = message::encode_append(place, append.request.batch.clone());
+        // Keep the batch in case it has to be resent. The clone shares the event bodies.
+        let message = message::encode_append(session, position, append.request.batch.clone());
         let response = match self.parts.group.forward(leader, message).await {
             Ok(response) => response,
             Err(error) => {
-                tracing::debug!(partition = %self.parts.id, %leader, %error, "the leader was not reached; trying again");
-                return Some(append);
+                tracing::debug!(%partition, %leader, %error, "failed to forward an append; retrying");
+                return pipeline.retries.add(attempt, append);
             }
         };
-        if let Some(order) = append.request.completion.order() {
-            order.count_forwarded();
+        let (abort, retries) = (pipeline.abort.clone(), pipeline.retries.clone());
+        self.parts.tasks.spawn(pipeline.inflight.track_future(async move {
+            let outcome = outcome_of(partition, response, &abort).await;
+            retries.complete_or_add(attempt, append, outcome);
+            drop(permit);
+        }));
+    }
+
+    /// Waits briefly for the outstanding responses, then moves the appends to resend to the front of the queue.
+    async fn close_pipeline(&mut self) {
+        let Some(Pipeline { inflight, abort, retries, .. }) = self.pipeline.take() else { return };
+        inflight.close();
+        if timeout(DRAIN_TIMEOUT, inflight.wait()).await.is_err() {
+            abort.cancel();
+            inflight.wait().await;
         }
-        let route = self.route.get_or_insert_with(|| Route {
+        let appends = std::mem::take(&mut *retries.appends.lock());
+        if appends.is_empty() {
+            return;
+        }
+        let newer = self.queue.len();
+        appends.into_values().rev().for_each(|append| self.queue.push_front(append));
+        if planted(Bug::ResendOvertaken) {
+            self.queue.rotate_right(newer);
+        }
+        self.parts.stop.run_until_cancelled(sleep(RESEND_DELAY)).await;
+    }
+
+    fn reject(&self, request: Request) {
+        request.completion.complete(Err(AppendError::NotLeader { partition: self.parts.id, leader: None }));
+    }
+}
+
+impl Leader {
+    fn of(role: Role) -> Option<Self> {
+        match role {
+            Role::Leader { .. } => Some(Self::Local),
+            Role::Follower { leader } => Some(Self::Remote(leader)),
+            Role::Unknown | Role::LeaseExpired { .. } | Role::Failed => None,
+        }
+    }
+}
+
+impl Pipeline {
+    fn new(id: u64, leader: ReplicaId) -> Self {
+        Self {
+            id,
             leader,
-            given_up: CancellationToken::new(),
-            unanswered: TaskTracker::new(),
-        });
-        self.sent += 1;
-        let (number, partition) = (self.sent, self.parts.id);
-        let (given_up, returned) = (route.given_up.clone(), self.returned.clone());
-        let answered = async move {
-            let outcome = outcome_of(partition, response, &given_up).await;
-            returned.settle(number, append, outcome);
-            drop(room);
-        };
-        self.parts.tasks.spawn(route.unanswered.track_future(answered));
-        None
-    }
-
-    fn place_of(&mut self, request: &Request) -> AppendPlace {
-        let session = self.parts.session;
-        let Some(order) = request.completion.order() else {
-            return AppendPlace { session, order: 0, number: 0 };
-        };
-        let place = order.forwarded_place(|| {
-            self.orders += 1;
-            self.orders
-        });
-        AppendPlace { session, order: place.number, number: place.appends }
-    }
-
-    fn no_leader(&self) -> AppendError {
-        AppendError::NotLeader { partition: self.parts.id, leader: None }
+            // The append that opens the pipeline has no permit.
+            window: Arc::new(Semaphore::new(INFLIGHT_MAX - 1)),
+            inflight: TaskTracker::new(),
+            abort: CancellationToken::new(),
+            retries: Arc::default(),
+        }
     }
 }
 
-impl ReturnedAppends {
-    /// Answers the producer, or keeps the append for another leader.
-    fn settle(&self, number: u64, mut append: WaitingAppend, outcome: Result<Appended, AppendError>) {
-        let error = match outcome {
-            // Others have answered for themselves: their reason does not go away with the leader.
-            Err(
-                error @ (AppendError::NotLeader { .. }
-                | AppendError::Unknown { .. }
-                | AppendError::EarlierFailed { .. }),
-            ) => error,
+impl Retries {
+    /// Returns the outcome to the producer, unless the append may still succeed when it is resent.
+    fn complete_or_add(
+        &self,
+        attempt: u64,
+        mut append: WaitingAppend,
+        outcome: Result<Appended, AppendError>,
+    ) {
+        match outcome {
+            Err(AppendError::Unknown { .. }) => append.request.completion.mark_unknown(),
+            Err(AppendError::NotLeader { .. } | AppendError::EarlierFailed { .. }) => {}
+            // Other errors, such as a rate limit, do not depend on which replica leads.
             outcome => return append.request.completion.complete(outcome),
-        };
-        if matches!(error, AppendError::Unknown { .. }) {
-            append.request.completion.mark_unknown();
         }
-        if append.until <= Instant::now() {
-            return append.request.completion.complete(Err(error));
-        }
-        self.appends.lock().insert(number, append);
-        self.any.notify_one();
+        self.add(attempt, append);
     }
 
-    /// In the order in which they were sent.
-    fn take(&self) -> Vec<WaitingAppend> {
-        std::mem::take(&mut *self.appends.lock()).into_values().collect()
+    fn add(&self, attempt: u64, append: WaitingAppend) {
+        self.appends.lock().insert(attempt, append);
+        self.needed.cancel();
     }
 }
 
-/// Ends when another replica leads than `former`; never without a former leader.
-async fn is_succeeded(role: &mut watch::Receiver<Role>, former: Option<ReplicaId>) {
-    let leads_elsewhere = |role: &Role| match *role {
-        Role::Leader { .. } => true,
-        Role::Follower { leader } => Some(leader) != former,
-        Role::Unknown | Role::LeaseExpired { .. } | Role::Failed => false,
-    };
-    if former.is_none() || role.wait_for(leads_elsewhere).await.is_err() {
-        std::future::pending().await
+/// Waits until the pipeline has an append to resend, or another replica leads. A former leader may never respond.
+async fn obsolete(pipeline: Option<&Pipeline>, role: &mut watch::Receiver<Role>) {
+    let Some(Pipeline { leader, retries, .. }) = pipeline else { return std::future::pending().await };
+    let has_moved = |role: &Role| Leader::of(*role).is_some_and(|now| now != Leader::Remote(*leader));
+    let moved = async { role.wait_for(has_moved).await.is_ok() };
+    tokio::select! {
+        biased;
+        () = retries.needed.cancelled() => {}
+        true = moved => {}
     }
+}
+
+/// Waits until the pipeline, if there is one, has capacity for another append.
+async fn capacity(pipeline: Option<&Pipeline>) -> Option<OwnedSemaphorePermit> {
+    pipeline?.window.clone().acquire_owned().await.ok()
 }
 
 async fn outcome_of(
     partition: PartitionId,
     response: ForwardedResponse,
-    given_up: &CancellationToken,
+    abort: &CancellationToken,
 ) -> Result<Appended, AppendError> {
-    match given_up.run_until_cancelled(timeout(ANSWER_WAIT_MAX, response.received())).await {
+    match abort.run_until_cancelled(timeout(RESPONSE_TIMEOUT, response.received())).await {
         Some(Ok(Ok(body))) => message::decode_outcome(partition, &body),
-        // The other node did not take it.
+        // The other node rejected the request without processing it.
         Some(Ok(Err(PeerError::Rejected { .. }))) => Err(AppendError::NotLeader { partition, leader: None }),
         Some(Ok(Err(_)) | Err(_)) | None => Err(AppendError::Unknown { partition }),
     }

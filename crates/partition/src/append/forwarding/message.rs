@@ -1,17 +1,19 @@
-//! The messages: little-endian, a version byte first.
+//! The encoding of forwarded requests and their responses. Each message starts with a version byte and a kind byte.
+//! Integers are little-endian.
 //!
 //! ```text
-//! request  version u8 | 1 append   session u64 | order u64 | number u64 | events u32 | entry of one batch
-//!                     | 2 command  the command
-//!                     | 3 offer of the leadership  replica u64
-//!                     | 4 acquire a lease, 5 release it  account 16 | sink 16 | number u64
-//! outcome  version u8 | 0 appended base u64 | count u32, duplicates (u32, u64) | count u32, conflicts (u32, u64)
-//!                     | 1 overloaded u64 | 2 no leader | 3 unknown | 4 earlier failed | 5 over quota, account 16
-//!                     | 6 disk full | 7 damaged, offsets u64 u64
-//! outcome of a command  version u8 | 0 applied | 1 no leader | 2 unknown | 3 refused, refusal u8
-//! outcome of an offer   version u8 | 0 taken | 1 no leader | 2 no voter | 3 silent | 4 behind, entries u64 | 5 not taken
+//! request           1 append: session u64, run u64, index u64, events u32, an entry with one batch
+//!                   2 command: the encoded command
+//!                   3 offer leadership: replica u64
+//!                   4 acquire lease, 5 release lease: account 16, sink 16, number u64
+//! append response   0 appended: base u64, duplicates, conflicts (each a u32 count of u32 index, u64 offset)
+//!                   1 overloaded: retry delay u64      2 not leader       3 unknown      4 earlier failed
+//!                   5 over quota: account 16           6 disk full        7 damaged: start u64, end u64
+//!                   8 rate limited: retry delay u64, account 16
+//! command response  0 applied    1 not leader    2 unknown      3 rejected: reason u8
+//! offer response    0 accepted   1 not leader    2 not a voter  3 unresponsive   4 lagging: entries u64   5 timed out
 //! ```
-//! A lease is granted by an empty answer.
+//! An empty response grants a lease.
 
 use bytes::Bytes;
 use fanfare_codec::{Malformed, Reader, Writer};
@@ -21,6 +23,7 @@ use fanfare_raft::LeadershipError;
 
 use crate::{
     AppendError, Appended, CodecError, CommandError, LeaseMethod, RecordBatch, Rejection, SinkLease,
+    append::order::RunPosition,
     format::entry::{BuiltEntry, Entry, EntryBuilder},
     state::command::Command,
 };
@@ -31,43 +34,32 @@ const COMMAND: u8 = 2;
 const OFFER_LEADERSHIP: u8 = 3;
 const ACQUIRE_LEASE: u8 = 4;
 const RELEASE_LEASE: u8 = 5;
-/// Bytes before the entry of an append.
-const APPEND_HEAD_BYTES: usize = 1 + 1 + 3 * 8 + 4;
+/// The size of an append request without its entry.
+const APPEND_HEADER_BYTES: usize = 1 + 1 + 3 * 8 + 4;
 
-/// The place of an append among those of one producer that one replica forwards.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct AppendPlace {
-    /// Drawn when the forwarder started.
-    pub(super) session: u64,
-    /// 0 of an append that is in no order with others.
-    pub(super) order: u64,
-    /// Appends of the order before this one.
-    pub(super) number: u64,
-}
-
-/// A request as the leader reads it.
+/// A decoded request.
 pub(super) enum ForwardedMessage {
-    Append { place: AppendPlace, batch: RecordBatch },
+    Append { session: u64, position: RunPosition, batch: RecordBatch },
     Command(Command),
     OfferLeadership { to: ReplicaId },
     Lease { method: LeaseMethod, lease: SinkLease },
 }
 
-pub(super) fn encode_append(place: AppendPlace, batch: RecordBatch) -> Payload {
+pub(super) fn encode_append(session: u64, position: RunPosition, batch: RecordBatch) -> Payload {
     let mut entry = EntryBuilder::default();
     entry.push(batch);
     let BuiltEntry { payload, count, .. } = entry.finish();
-    let mut head = Writer::with_capacity(APPEND_HEAD_BYTES);
-    head.u8(VERSION).u8(APPEND).u64(place.session).u64(place.order).u64(place.number).u32(count);
-    let mut parts = vec![Bytes::from(head.finish())];
+    let mut header = Writer::with_capacity(APPEND_HEADER_BYTES);
+    header.u8(VERSION).u8(APPEND).u64(session).u64(position.run).u64(position.index).u32(count);
+    let mut parts = vec![Bytes::from(header.finish())];
     parts.extend_from_slice(payload.parts());
     Payload::new(parts)
 }
 
 pub(crate) fn encode_command(command: &Command) -> Payload {
-    let mut head = Writer::new();
-    head.u8(VERSION).u8(COMMAND).bytes(&command.encode());
-    Payload::new(vec![head.finish().into()])
+    let mut header = Writer::new();
+    header.u8(VERSION).u8(COMMAND).bytes(&command.encode());
+    Payload::new(vec![header.finish().into()])
 }
 
 pub(crate) fn encode_offer(to: ReplicaId) -> Payload {
@@ -96,11 +88,11 @@ impl ForwardedMessage {
         let mut fields = reader(body, "forwarded request")?;
         match fields.u8()? {
             APPEND => {
-                let place =
-                    AppendPlace { session: fields.u64()?, order: fields.u64()?, number: fields.u64()? };
+                let session = fields.u64()?;
+                let position = RunPosition { run: fields.u64()?, index: fields.u64()? };
                 let events = fields.u32()?;
-                let entry = Payload::new(vec![body.slice(APPEND_HEAD_BYTES..)]);
-                Ok(Self::Append { place, batch: Entry::decode(&entry, events)?.single_batch()? })
+                let entry = Payload::new(vec![body.slice(APPEND_HEADER_BYTES..)]);
+                Ok(Self::Append { session, position, batch: Entry::decode(&entry, events)?.single_batch()? })
             }
             COMMAND => Ok(Self::Command(Command::decode(fields.rest())?)),
             OFFER_LEADERSHIP => Ok(Self::OfferLeadership { to: ReplicaId(fields.u64()?) }),
@@ -110,7 +102,7 @@ impl ForwardedMessage {
             RELEASE_LEASE => {
                 Ok(Self::Lease { method: LeaseMethod::Release, lease: read_lease(&mut fields)? })
             }
-            _ => Err(CodecError::Value("kind of a forwarded request")),
+            _ => Err(CodecError::Value("forwarded request kind")),
         }
     }
 }
@@ -136,7 +128,7 @@ pub(super) fn encode_outcome(outcome: &Result<Appended, AppendError>) -> Vec<u8>
         Err(AppendError::Overloaded { retry_after_ms, .. }) => {
             out.u8(1).u64(*retry_after_ms);
         }
-        // A replica that has stopped does not lead any more; another one will.
+        // The sender should retry, because another replica will take over from a stopped one.
         Err(AppendError::NotLeader { .. } | AppendError::Stopped { .. }) => {
             out.u8(2);
         }
@@ -162,13 +154,13 @@ pub(super) fn encode_outcome(outcome: &Result<Appended, AppendError>) -> Vec<u8>
     out.finish()
 }
 
-/// The outcome of an append to `partition`; one that cannot be read is unknown.
+/// Decodes the response to an append. A malformed response counts as an unknown outcome.
 pub(super) fn decode_outcome(partition: PartitionId, body: &[u8]) -> Result<Appended, AppendError> {
     read_outcome(partition, body).unwrap_or(Err(AppendError::Unknown { partition }))
 }
 
 fn read_outcome(partition: PartitionId, body: &[u8]) -> Result<Result<Appended, AppendError>, CodecError> {
-    let mut fields = reader(body, "outcome of an append")?;
+    let mut fields = reader(body, "append response")?;
     let outcome = match fields.u8()? {
         0 => {
             let base = Offset(fields.u64()?);
@@ -189,7 +181,7 @@ fn read_outcome(partition: PartitionId, body: &[u8]) -> Result<Result<Appended, 
             let (retry_after_ms, account) = (fields.u64()?, AccountId::from_bytes(fields.array()?));
             Err(AppendError::RateLimited { partition, account, retry_after_ms })
         }
-        _ => return Err(CodecError::Value("outcome of an append")),
+        _ => return Err(CodecError::Value("append response")),
     };
     fields.finish()?;
     Ok(outcome)
@@ -199,7 +191,7 @@ fn read_repeated(fields: &mut Reader<'_>) -> Result<Vec<(u32, Offset)>, Malforme
     fields.list(12, |fields| Ok((fields.u32()?, Offset(fields.u64()?))))
 }
 
-const REFUSALS: [Rejection; 7] = [
+const REJECTIONS: [Rejection; 7] = [
     Rejection::Epoch,
     Rejection::Term,
     Rejection::Unsettled,
@@ -218,24 +210,26 @@ pub(super) fn encode_command_outcome(outcome: &Result<(), CommandError>) -> Vec<
             out.u8(1)
         }
         Err(CommandError::Unknown) => out.u8(2),
-        Err(CommandError::Rejected(refusal)) => {
-            let number = REFUSALS.iter().position(|known| known == refusal).expect("every refusal is listed");
-            out.u8(3).u8(u8::try_from(number).expect("there are few refusals"))
+        Err(CommandError::Rejected(rejection)) => {
+            let number =
+                REJECTIONS.iter().position(|known| known == rejection).expect("every rejection is listed");
+            out.u8(3).u8(u8::try_from(number).expect("there are few rejections"))
         }
     };
     out.finish()
 }
 
-/// The outcome of a command; one that cannot be read is unknown.
+/// Decodes the response to a command. A malformed response counts as an unknown outcome.
 pub(crate) fn decode_command_outcome(partition: PartitionId, body: &[u8]) -> Result<(), CommandError> {
     let read = || -> Result<Result<(), CommandError>, CodecError> {
-        let mut fields = reader(body, "outcome of a command")?;
+        let mut fields = reader(body, "command response")?;
         Ok(match fields.u8()? {
             0 => Ok(()),
             1 => Err(CommandError::NotLeader { partition }),
             3 => {
-                let refusal = REFUSALS.get(usize::from(fields.u8()?)).ok_or(CodecError::Value("refusal"))?;
-                Err(CommandError::Rejected(*refusal))
+                let rejection =
+                    REJECTIONS.get(usize::from(fields.u8()?)).ok_or(CodecError::Value("rejection"))?;
+                Err(CommandError::Rejected(*rejection))
             }
             _ => Err(CommandError::Unknown),
         })
@@ -257,10 +251,10 @@ pub(super) fn encode_offer_outcome(outcome: Result<(), LeadershipError>) -> Vec<
     out.finish()
 }
 
-/// The outcome of an offer; after one that cannot be read the role tells who leads.
+/// Decodes the response to a leadership offer. A malformed response counts as `NotLeader`.
 pub(crate) fn decode_offer_outcome(body: &[u8]) -> Result<(), LeadershipError> {
     let read = || -> Result<Result<(), LeadershipError>, CodecError> {
-        let mut fields = reader(body, "outcome of an offer")?;
+        let mut fields = reader(body, "offer response")?;
         Ok(match fields.u8()? {
             0 => Ok(()),
             2 => Err(LeadershipError::NotVoter),
@@ -289,30 +283,30 @@ mod tests {
     const PARTITION: PartitionId = PartitionId { stream: fanfare_model::Stream::Events, index: 3 };
 
     #[test]
-    fn an_append_arrives_as_it_was_sent_and_damaged_ones_do_not() {
-        let place = AppendPlace { session: u64::MAX, order: 7, number: 1 << 40 };
+    fn append_round_trips_and_corruption_is_detected() {
+        let sent_at = RunPosition { run: 7, index: 1 << 40 };
         let sent = batch(9, &["a:1", "", &"x".repeat(70_000)]);
-        let body: Bytes = encode_append(place, sent.clone()).parts().concat().into();
-        let ForwardedMessage::Append { place: read_place, batch: read } =
+        let body: Bytes = encode_append(u64::MAX, sent_at, sent.clone()).parts().concat().into();
+        let ForwardedMessage::Append { session, position, batch: read } =
             ForwardedMessage::decode(&body).unwrap()
         else {
-            panic!("it is an append");
+            panic!("expected an append");
         };
-        assert_eq!((read_place, read), (place, sent));
+        assert_eq!((session, position, read), (u64::MAX, sent_at, sent));
         for cut in 0..200 {
-            assert!(ForwardedMessage::decode(&body.slice(..cut)).is_err(), "cut at {cut}");
+            assert!(ForwardedMessage::decode(&body.slice(..cut)).is_err(), "truncated at {cut}");
         }
         let mut flipped = body.to_vec();
         *flipped.last_mut().unwrap() ^= 1;
-        assert!(ForwardedMessage::decode(&flipped.into()).is_err(), "the event's bytes have a checksum");
+        assert!(ForwardedMessage::decode(&flipped.into()).is_err(), "the checksum covers the event body");
     }
 
     #[test]
-    fn outcomes_arrive_as_they_were_sent() {
+    fn outcomes_round_trip() {
         let partition = PARTITION;
         let appended =
             Appended { base: Offset(5), duplicates: vec![(1, Offset(2))], conflicts: vec![(4, Offset(3))] };
-        let told = |outcome: &Result<Appended, AppendError>| format!("{outcome:?}");
+        let debug = |outcome: &Result<Appended, AppendError>| format!("{outcome:?}");
         for outcome in [
             Ok(appended),
             Err(AppendError::Overloaded { partition, retry_after_ms: 70 }),
@@ -328,35 +322,38 @@ mod tests {
             Err(AppendError::DiskFull { partition }),
             Err(AppendError::Damaged { partition, offsets: Offset(1)..Offset(9) }),
         ] {
-            assert_eq!(told(&decode_outcome(partition, &encode_outcome(&outcome))), told(&outcome));
+            assert_eq!(debug(&decode_outcome(partition, &encode_outcome(&outcome))), debug(&outcome));
         }
         assert!(matches!(decode_outcome(partition, &[]), Err(AppendError::Unknown { .. })));
-        for refusal in REFUSALS {
-            let encoded = encode_command_outcome(&Err(CommandError::Rejected(refusal)));
+        for rejection in REJECTIONS {
+            let encoded = encode_command_outcome(&Err(CommandError::Rejected(rejection)));
             let decoded = decode_command_outcome(partition, &encoded);
-            assert!(matches!(decoded, Err(CommandError::Rejected(other)) if other == refusal), "{refusal}");
-        }
-    }
-
-    #[test]
-    fn requests_for_a_lease_have_their_golden_bytes() {
-        let sent = SinkLease {
-            account: AccountId::from_bytes([7; 16]),
-            sink: SinkId::from_bytes([8; 16]),
-            number: 9,
-        };
-        for (kind, wish) in [(4, LeaseMethod::Acquire), (5, LeaseMethod::Release)] {
-            let golden = [&[1, kind][..], &[7; 16], &[8; 16], &9_u64.to_le_bytes()].concat();
-            assert_eq!(encode_lease(wish, sent).parts().concat(), golden);
-            let read = ForwardedMessage::decode(&golden.into()).unwrap();
             assert!(
-                matches!(read, ForwardedMessage::Lease { method, lease } if (method, lease) == (wish, sent))
+                matches!(decoded, Err(CommandError::Rejected(other)) if other == rejection),
+                "{rejection}"
             );
         }
     }
 
     #[test]
-    fn an_offer_of_the_leadership_and_its_outcome_arrive_as_they_were_sent() {
+    fn lease_requests_match_golden_bytes() {
+        let sent = SinkLease {
+            account: AccountId::from_bytes([7; 16]),
+            sink: SinkId::from_bytes([8; 16]),
+            number: 9,
+        };
+        for (kind, expected) in [(4, LeaseMethod::Acquire), (5, LeaseMethod::Release)] {
+            let golden = [&[1, kind][..], &[7; 16], &[8; 16], &9_u64.to_le_bytes()].concat();
+            assert_eq!(encode_lease(expected, sent).parts().concat(), golden);
+            let read = ForwardedMessage::decode(&golden.into()).unwrap();
+            assert!(
+                matches!(read, ForwardedMessage::Lease { method, lease } if (method, lease) == (expected, sent))
+            );
+        }
+    }
+
+    #[test]
+    fn leadership_offer_and_its_outcomes_round_trip() {
         let body: Bytes = encode_offer(ReplicaId(57)).parts().concat().into();
         let read = ForwardedMessage::decode(&body).unwrap();
         assert!(matches!(read, ForwardedMessage::OfferLeadership { to: ReplicaId(57) }));

@@ -228,9 +228,11 @@ async fn full_disk_fails_the_sequence_until_it_is_reopened() {
     assert_eq!(node.commit(Some(&order), &["a"]).await.unwrap(), committed_at(0));
     node.fs.leave_free(RESERVE_BYTES - 1);
     node.recheck_disk();
-    // Queued before the producer receives the rejection.
+    // The second batch is queued before the producer receives the rejection.
+    let (first, first_append) = node.request(Some(&order), &["b"]);
     let (late, late_append) = node.request(Some(&order), &["c"]);
-    let rejected = node.commit(Some(&order), &["b"]).await;
+    node.writer.hand_over(first).await;
+    let rejected = first_append.outcome();
     assert!(matches!(rejected, Err(AppendError::DiskFull { partition: ID })), "{rejected:?}");
     assert!(!order.is_open());
 
@@ -268,6 +270,30 @@ async fn conflict_leaves_its_order_open() {
     node.settle().await;
     assert_eq!(pending.outcome().unwrap().conflicts, [(0, Offset(0))]);
     assert_eq!(node.commit(Some(&order), &["b"]).await.unwrap(), committed_at(1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn smaller_batch_does_not_overtake_one_that_exceeded_the_quota() {
+    let quota = Quota::Limit { account_bytes_max: usage::bytes_of(1, 2), stream_bytes_max: 1 << 20 };
+    let mut node = Replica::alone_with(MemoryFileSystem::default(), (ID, Some(quota))).await;
+    let order = AppendOrder::default();
+    let rejected = node.commit(Some(&order), &["a", "b"]).await;
+    assert!(matches!(rejected, Err(AppendError::OverQuota { .. })), "{rejected:?}");
+    let later = node.commit(Some(&order), &["c"]).await;
+    assert!(is_earlier_failed(&later), "{later:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn batch_does_not_overtake_one_that_is_queued_elsewhere() {
+    let mut node = Replica::alone(MemoryFileSystem::default()).await;
+    let order = AppendOrder::default();
+    // For example, the writer passed this batch to the forwarder while its lease was expired.
+    let (earlier, earlier_append) = node.request(Some(&order), &["a"]);
+    let later = node.commit(Some(&order), &["b"]).await;
+    assert!(matches!(later, Err(AppendError::NotLeader { .. })), "{later:?}");
+    node.writer.hand_over(earlier).await;
+    node.settle().await;
+    assert_eq!(earlier_append.outcome().unwrap(), committed_at(0));
 }
 
 /// Three replicas; the first leads.

@@ -186,3 +186,48 @@ async fn two_replicas_that_are_damaged_at_startup_are_rebuilt_from_the_third() {
     publish(&nodes, &["c"]).await;
     assert_contents(&nodes, &["a", "b", "c"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failover_preserves_the_order_of_pipelined_appends() {
+    let network = MemoryNetwork::default();
+    let mut nodes = Vec::new();
+    for number in BROKERS {
+        nodes.push(Some(open(&network, number, MemoryFileSystem::default()).await));
+    }
+    publish(&nodes, &["first"]).await;
+    assert_contents(&nodes, &["first"]).await;
+    let hanging = leader(&nodes).await;
+    let others = [(hanging + 1) % 3, (hanging + 2) % 3];
+    for other in others {
+        network.cut_one_way(hanging as u64 + 1, other as u64 + 1);
+        network.cut_one_way(other as u64 + 1, hanging as u64 + 1);
+    }
+
+    // One producer per node keeps appending, without waiting for outcomes, until the others have elected a leader.
+    let node = |index: usize| nodes[index].as_ref().expect("the replica is open");
+    let leads = |index| matches!(*node(index).partition.role().borrow(), Role::Leader { .. });
+    let (mut orders, mut pending) = (<[AppendOrder; 3]>::default(), Vec::new());
+    let mut ticks = interval(Duration::from_millis(10));
+    for number in (0..2_000).take_while(|_| !others.into_iter().any(leads)) {
+        for (producer, order) in orders.iter_mut().enumerate() {
+            let batch = batch(1, &[&format!("{producer}-{number}")]);
+            pending.extend(node(producer).partition.append_in_order(order, batch));
+        }
+        ticks.tick().await;
+    }
+    network.heal();
+    for pending in pending {
+        drop(timeout(DEADLINE, pending.committed()).await.expect("every append has an outcome"));
+    }
+
+    let end = publish(&nodes, &["last"]).await.base;
+    let mut positions = node(0).partition.positions();
+    let caught_up = positions.wait_for(|positions| positions.high_watermark > end);
+    timeout(DEADLINE, caught_up).await.expect("catch-up timed out").expect("the group runs");
+    let events = node(0).events(0, None, u64::MAX).await;
+    for producer in ["0-", "1-", "2-"] {
+        let numbers = events.iter().filter_map(|(_, text)| text.strip_prefix(producer)?.parse().ok());
+        let numbers: Vec<usize> = numbers.collect();
+        assert!(numbers.iter().copied().eq(0..numbers.len()), "producer {producer} has {numbers:?}");
+    }
+}
