@@ -26,7 +26,7 @@ use tonic_types::StatusExt;
 use crate::{
     Client,
     leader_search::LeaderSearch,
-    retries::{RetryTracker, Wait},
+    retries::{RetryTracker, Wait, after_unknown_outcome, is_unknown},
 };
 
 /// The maximum number of in-flight requests, regardless of the server's window.
@@ -67,7 +67,8 @@ pub struct PublishStream {
 pub struct Acknowledgement {
     /// The event's zero-based position in the order of submission to this stream.
     pub ordinal: u64,
-    /// The stored position, or the status that a unary publish would have returned.
+    /// The stored position, or the status that a unary publish would have returned. If any attempt may have stored
+    /// the event, the reason is `OUTCOME_UNKNOWN` even if the last attempt was rejected.
     pub outcome: Result<Stored, Status>,
     /// The time from the first send to the final response.
     pub elapsed: Duration,
@@ -116,6 +117,8 @@ struct PendingEvent {
     event: CloudEvent,
     sent: Instant,
     first_rejected: Option<Instant>,
+    /// Whether any attempt had an unknown outcome.
+    may_be_stored: bool,
 }
 
 impl PublishStream {
@@ -170,7 +173,13 @@ impl PublishStream {
         let now = Instant::now();
         let pending = (first..).zip(events);
         let pending: Vec<_> = pending
-            .map(|(ordinal, event)| PendingEvent { ordinal, event, sent: now, first_rejected: None })
+            .map(|(ordinal, event)| PendingEvent {
+                ordinal,
+                event,
+                sent: now,
+                first_rejected: None,
+                may_be_stored: false,
+            })
             .collect();
         self.next_ordinal += pending.len() as u64;
         self.transmit(pending, bytes, false);
@@ -347,6 +356,7 @@ impl PublishStream {
         match &outcome {
             Ok(_) => self.retries.committed(),
             Err(rejection) => {
+                pending.may_be_stored |= is_unknown(rejection);
                 if let Some(retry) = rejection.get_details_retry_info() {
                     self.retries.rejected(rejection);
                     if !self.retries.are_final(rejection, pending.first_rejected) {
@@ -357,7 +367,10 @@ impl PublishStream {
                 }
             }
         }
-        let outcome = outcome.map_err(|rejection| self.retries.cause_of(rejection));
+        let outcome = outcome.map_err(|rejection| {
+            let rejection = self.retries.cause_of(rejection);
+            if pending.may_be_stored { after_unknown_outcome(rejection) } else { rejection }
+        });
         self.acknowledged.push_back(Acknowledgement {
             ordinal: pending.ordinal,
             outcome,
@@ -382,6 +395,7 @@ impl PublishStream {
         for request in std::mem::take(&mut self.in_flight).requests {
             for mut pending in request.events {
                 pending.first_rejected.get_or_insert(now);
+                pending.may_be_stored = true;
                 self.retry_queue.insert(pending.ordinal, pending);
             }
         }

@@ -1,10 +1,10 @@
 //! Tracks why and for how long a publish stream has been rejected, and decides when to stop retrying.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use tokio::{sync::watch, time::Instant};
-use tonic::Status;
-use tonic_types::StatusExt;
+use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt};
 
 /// The default retry timeout, measured from the first rejection.
 const RETRY_FOR: Duration = Duration::from_secs(30);
@@ -12,6 +12,8 @@ const RETRY_FOR: Duration = Duration::from_secs(30);
 const FAILOVER_DIVISOR: u32 = 10;
 /// The error reason for an event that was rejected only because an earlier event was.
 const BEHIND: &str = "ABORTED_BEHIND";
+/// The error reason for an event that may or may not have been stored.
+const UNKNOWN: &str = "OUTCOME_UNKNOWN";
 
 /// A description of a stalled publish stream.
 #[derive(Clone, Debug, PartialEq)]
@@ -116,6 +118,30 @@ impl RetryTracker {
             changed
         });
     }
+}
+
+pub(crate) fn is_unknown(rejection: &Status) -> bool {
+    reason(rejection) == UNKNOWN
+}
+
+/// Returns the final status of an event that was rejected after an earlier attempt had an unknown outcome.
+pub(crate) fn after_unknown_outcome(rejection: Status) -> Status {
+    // A rejection of the event's content applies to the earlier attempts too.
+    let is_invalid = matches!(
+        rejection.code(),
+        Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition | Code::AlreadyExists
+    );
+    if is_invalid || is_unknown(&rejection) {
+        return rejection;
+    }
+    let message = format!(
+        "an earlier attempt may have stored the event, so resend it with the same ID; the last attempt failed: {}",
+        rejection.message()
+    );
+    let domain = rejection.get_details_error_info().map(|info| info.domain).unwrap_or_default();
+    let mut details = ErrorDetails::with_error_info(UNKNOWN, domain, HashMap::new());
+    details.set_retry_info(rejection.get_details_retry_info().and_then(|retry| retry.retry_delay));
+    Status::with_error_details(Code::DeadlineExceeded, message, details)
 }
 
 fn reason(rejection: &Status) -> String {

@@ -311,3 +311,33 @@ async fn retry_timeout_reports_the_root_cause_and_later_events_fail_fast() {
     assert!(stream.next().await.unwrap().unwrap().outcome.is_ok());
     assert_eq!(*waits.borrow(), None);
 }
+
+#[tokio::test]
+async fn event_that_may_be_stored_is_never_reported_as_rejected() {
+    for is_disconnect in [false, true] {
+        let fake = fake(32);
+        if is_disconnect {
+            fake.state().cuts = 1;
+        } else {
+            fake.state().rejection = rejection(Code::DeadlineExceeded, "OUTCOME_UNKNOWN", Some(1));
+            fake.state().rejection_commits = true;
+            fake.state().reject = [("0".to_owned(), 1)].into();
+        }
+        let mut stream = open(&fake).await;
+        let mut waits = stream.waits();
+        stream.send(vec![event(0)]).await.unwrap();
+        tokio::select! {
+            biased;
+            stalled = waits.wait_for(Option::is_some) => drop(stalled.unwrap()),
+            next = stream.next() => panic!("{next:?}"),
+        }
+        // The resend is rejected after the retries have timed out.
+        fake.state().rejection = rejection(Code::Unavailable, "NO_LEADER", Some(1));
+        fake.state().reject_every = Some(1);
+        let mut stream = stream.retry_for(Duration::ZERO);
+        let status = stream.next().await.unwrap().unwrap().outcome.unwrap_err();
+        assert_eq!(fake.state().logs[&0], ["0"]);
+        assert_eq!(status.get_details_error_info().unwrap().reason, "OUTCOME_UNKNOWN");
+        assert!(status.message().contains("NO_LEADER"), "{status}");
+    }
+}

@@ -49,7 +49,7 @@ impl PublishBatch {
         let builder = &mut self.batches[batch].1;
         let position = u32::try_from(builder.len()).expect("a request has few events");
         builder.push(event, checked.id, checked.key);
-        self.slots.push(Slot::Routed { batch, position });
+        self.slots.push(Slot::Routed { batch, position, size_bytes: event.len() });
     }
 
     pub(crate) fn reject(&mut self, rejection: Rejection) {
@@ -60,7 +60,7 @@ impl PublishBatch {
     pub(crate) fn append(self, directory: &Directory, order: &mut StreamOrder) -> InflightBatch {
         let mut appends = Vec::with_capacity(self.batches.len());
         for (partition, builder) in self.batches {
-            let (events, size_bytes, at) = (builder.len(), builder.size_bytes(), Instant::now());
+            let (events, at) = (builder.len(), Instant::now());
             let pending = match directory.local(PartitionId::events(partition)) {
                 Ok(handle) => handle.append_in_order(order.for_partition(partition), builder.finish()),
                 Err(not_here) => {
@@ -69,7 +69,7 @@ impl PublishBatch {
                     Err(not_here.into())
                 }
             };
-            appends.push(PartitionAppend { partition, events, size_bytes, at, pending });
+            appends.push(PartitionAppend { partition, events, at, pending });
         }
         InflightBatch { slots: self.slots, appends }
     }
@@ -95,7 +95,6 @@ pub struct InflightBatch {
 struct PartitionAppend {
     partition: u16,
     events: usize,
-    size_bytes: usize,
     at: Instant,
     pending: Result<PendingAppend, AppendError>,
 }
@@ -106,7 +105,7 @@ impl InflightBatch {
     pub(crate) async fn outcome(self, wait_max: Duration) -> BatchOutcome {
         let deadline = Instant::now() + wait_max;
         let mut partitions = Vec::with_capacity(self.appends.len());
-        for PartitionAppend { partition, events, size_bytes, at, pending } in self.appends {
+        for PartitionAppend { partition, events, at, pending } in self.appends {
             let appended = match pending {
                 Ok(pending) => timeout_at(deadline, pending.committed())
                     .await
@@ -114,7 +113,7 @@ impl InflightBatch {
                 Err(error) => Err(error),
             };
             let waited = at.elapsed();
-            partitions.push(PartitionOutcome { partition, events, size_bytes, waited, appended });
+            partitions.push(PartitionOutcome { partition, events, waited, appended });
         }
         BatchOutcome::new(self.slots, partitions)
     }

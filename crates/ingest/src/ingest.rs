@@ -184,6 +184,10 @@ impl Ingest {
             let checked = match checked {
                 Ok(checked) => checked,
                 Err(rejection) => {
+                    if rejection.is_retryable() {
+                        // The event has no valid key yet, so it could belong to any of the account's partitions.
+                        order.hold(view.account.shard.partitions.iter().copied());
+                    }
                     batch.reject(rejection);
                     continue;
                 }

@@ -18,7 +18,7 @@ use crate::{
 pub struct PublishMetrics {
     committed: AtomicU64,
     duplicates: AtomicU64,
-    /// The total size of the record batches that partitions accepted.
+    /// The total size of the acknowledged events.
     accepted_bytes: AtomicU64,
     /// The time from appending a record batch to its commit or rejection.
     pub commits: Histogram,
@@ -38,7 +38,7 @@ impl PublishMetrics {
         self.duplicates.load(Ordering::Relaxed)
     }
 
-    /// Returns the total size of the record batches that partitions accepted, including duplicates and conflicts.
+    /// Returns the total size of the acknowledged events, including duplicates.
     #[must_use]
     pub fn accepted_bytes(&self) -> u64 {
         self.accepted_bytes.load(Ordering::Relaxed)
@@ -58,14 +58,14 @@ impl PublishMetrics {
         for rejection in outcome.rejected_before_append() {
             self.reject(rejection, 1);
         }
-        for PartitionOutcome { events, size_bytes, waited, appended, .. } in outcome.partitions() {
+        self.accepted_bytes.fetch_add(outcome.accepted_bytes() as u64, Ordering::Relaxed);
+        for PartitionOutcome { events, waited, appended, .. } in outcome.partitions() {
             self.commits.record(*waited);
             match appended {
                 Ok(appended) => {
                     let (duplicates, conflicts) = (appended.duplicates.len(), appended.conflicts.len());
                     let committed = events - duplicates - conflicts;
                     self.committed.fetch_add(committed as u64, Ordering::Relaxed);
-                    self.accepted_bytes.fetch_add(*size_bytes as u64, Ordering::Relaxed);
                     if duplicates > 0 {
                         self.duplicates.fetch_add(duplicates as u64, Ordering::Relaxed);
                     }

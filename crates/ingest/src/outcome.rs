@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use fanfare_environment::{Bug, planted};
 use fanfare_model::Offset;
 use fanfare_partition::{AppendError, Appended};
 
@@ -22,7 +23,7 @@ pub type PublishOutcome = Result<Committed, Rejection>;
 /// The destination of one event in a batch.
 pub(crate) enum Slot {
     /// The event is at index `position` in record batch number `batch`.
-    Routed { batch: usize, position: u32 },
+    Routed { batch: usize, position: u32, size_bytes: usize },
     /// Boxed because rejections are rare and several times larger than a route.
     Rejected(Box<Rejection>),
 }
@@ -38,7 +39,6 @@ pub(crate) struct PartitionOutcome {
     pub(crate) partition: u16,
     /// The number of events in the record batch.
     pub(crate) events: usize,
-    pub(crate) size_bytes: usize,
     /// The time from the append to its result.
     pub(crate) waited: Duration,
     pub(crate) appended: Result<Appended, AppendError>,
@@ -55,6 +55,16 @@ impl BatchOutcome {
             Slot::Rejected(rejection) => Some(&**rejection),
             Slot::Routed { .. } => None,
         })
+    }
+
+    /// Returns the total size of the events that were committed, now or earlier.
+    pub(crate) fn accepted_bytes(&self) -> usize {
+        let accepted = |slot: &Slot| {
+            let &Slot::Routed { batch, position, size_bytes } = slot else { return None };
+            let conflicts = &self.partitions[batch].appended.as_ref().ok()?.conflicts;
+            conflicts.binary_search_by_key(&position, |(index, _)| *index).is_err().then_some(size_bytes)
+        };
+        self.slots.iter().filter_map(accepted).sum()
     }
 
     pub(crate) fn partitions(&self) -> &[PartitionOutcome] {
@@ -82,17 +92,23 @@ impl BatchOutcome {
     pub fn event(&self, index: usize) -> PublishOutcome {
         match &self.slots[index] {
             Slot::Rejected(rejection) => Err(rejection.as_ref().clone()),
-            Slot::Routed { batch, position } => self.partitions[*batch].event(*position),
+            Slot::Routed { batch, position, .. } => self.partitions[*batch].event(*position),
         }
     }
 
-    /// Like [`Self::event`], but for a producer that resends in order. If a record batch failed with a retryable error,
-    /// its first event gets that error and the others get [`Rejection::Behind`].
+    /// Like [`Self::event`], but for a producer that resends in order. If a record batch was rejected with a retryable
+    /// error, its first event gets that error and the others get [`Rejection::Behind`]. An unknown outcome applies to
+    /// every event, because `Behind` means that the event was not stored.
     ///
     /// # Panics
     /// Panics if `index` is out of bounds.
     pub fn event_in_order(&self, index: usize) -> PublishOutcome {
         match (&self.slots[index], self.event(index)) {
+            (_, unknown @ Err(Rejection::Append(AppendError::Unknown { .. })))
+                if !planted(Bug::UnknownReportedAsAborted) =>
+            {
+                unknown
+            }
             (Slot::Routed { position: 1.., .. }, Err(Rejection::Append(error))) if error.is_retryable() => {
                 Err(Rejection::Behind)
             }
@@ -133,7 +149,37 @@ fn committed(partition: u16, appended: &Appended, position: u32) -> PublishOutco
 
 #[cfg(test)]
 mod tests {
+    use fanfare_model::PartitionId;
+
     use super::*;
+
+    /// Returns the outcome of a record batch with events of 1, 10 and 100 bytes.
+    fn outcome_of(appended: Result<Appended, AppendError>) -> BatchOutcome {
+        let slots =
+            (0..3).map(|position| Slot::Routed { batch: 0, position, size_bytes: 10_usize.pow(position) });
+        let partition = PartitionOutcome { partition: 0, events: 3, waited: Duration::ZERO, appended };
+        BatchOutcome::new(slots.collect(), vec![partition])
+    }
+
+    #[test]
+    fn only_events_that_were_not_stored_are_reported_as_aborted() {
+        let partition = PartitionId::events(0);
+        let reasons = |error| {
+            let outcome = outcome_of(Err(error));
+            [0, 1, 2].map(|index| outcome.event_in_order(index).unwrap_err().name())
+        };
+        assert_eq!(reasons(AppendError::Unknown { partition }), ["outcome_unknown"; 3]);
+        assert_eq!(reasons(AppendError::DiskFull { partition }), ["disk_full", "behind", "behind"]);
+    }
+
+    #[test]
+    fn accepted_bytes_exclude_conflicts_and_failures() {
+        let appended =
+            Appended { base: Offset(9), duplicates: vec![(0, Offset(1))], conflicts: vec![(1, Offset(2))] };
+        assert_eq!(outcome_of(Ok(appended)).accepted_bytes(), 101);
+        let partition = PartitionId::events(0);
+        assert_eq!(outcome_of(Err(AppendError::DiskFull { partition })).accepted_bytes(), 0);
+    }
 
     #[test]
     fn duplicates_and_conflicts_consume_no_offsets() {

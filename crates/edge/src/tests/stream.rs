@@ -219,6 +219,19 @@ async fn rejection_blocks_later_batches_before_it_is_reported() {
 }
 
 #[tokio::test]
+async fn unavailable_catalog_blocks_later_events() {
+    let node = Node::new().await;
+    let caller = node.caller("acme").await;
+    node.catalog.shutdown().await;
+    let unknown = CloudEvent { r#type: "new".to_owned(), ..event("b") };
+    let events = [event("a"), unknown, event("c")].map(|event| event.encode_to_vec());
+    let outcomes = node.ingest.publish(caller.tenant, events.iter().map(Vec::as_slice)).await;
+    let [Ok(_), Err(Rejection::CatalogBehind), Err(Rejection::Behind)] = outcomes[..] else {
+        panic!("{outcomes:?}")
+    };
+}
+
+#[tokio::test]
 async fn client_that_ignores_window_is_throttled_without_loss() {
     let limits = IngestLimits { stream_window_events: 2, stream_window_bytes: 300, ..LIMITS };
     let node = Node::with(limits).await;
