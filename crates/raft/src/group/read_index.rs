@@ -60,25 +60,58 @@ pub(crate) struct ReadIndexRounds {
 }
 
 impl ReadIndexRounds {
-    /// Waits for the completion of a round that started after this call.
+    /// Waits for the completion of a round that started after this call. Runs `round` unless another read's round
+    /// qualifies. A round that started earlier does not, because its read index may miss an acknowledged write.
     pub(crate) async fn pass(
         &self,
-        raft: &openraft::Raft<Types, Adapter>,
-        leader: &Peer,
+        round: impl Future<Output = Result<(), PeerError>>,
     ) -> Result<(), PeerError> {
-        let needed = self.begun.load(Ordering::Acquire) + 1;
+        let shares_earlier = planted(Bug::ReadSharesEarlierRound) && self.completed_round.try_lock().is_err();
+        let needed = self.begun.load(Ordering::Acquire) + u64::from(!shares_earlier);
         let mut completed_round = self.completed_round.lock().await;
         if *completed_round >= needed {
             return Ok(());
         }
-        let round = self.begun.fetch_add(1, Ordering::AcqRel) + 1;
-        let response = leader.call(TrafficClass::Control, rpc::encode_read_index(), TIMEOUT).await?;
-        let index = rpc::decode_index(response)
-            .map_err(|malformed| PeerError::Rejected { reason: malformed.to_string() })?;
-        let index = if planted(Bug::ReadBeforeApplied) { 0 } else { index };
-        let applied = raft.wait(Some(TIMEOUT)).applied_index_at_least(Some(index), "read index").await;
-        applied.map_err(|_| PeerError::Timeout)?;
-        *completed_round = round;
+        let number = self.begun.fetch_add(1, Ordering::AcqRel) + 1;
+        round.await?;
+        *completed_round = number;
         Ok(())
+    }
+}
+
+/// Runs one round: requests the leader's read index and waits until this replica has applied it.
+pub(crate) async fn catch_up(raft: &openraft::Raft<Types, Adapter>, leader: &Peer) -> Result<(), PeerError> {
+    let response = leader.call(TrafficClass::Control, rpc::encode_read_index(), TIMEOUT).await?;
+    let index = rpc::decode_index(response)
+        .map_err(|malformed| PeerError::Rejected { reason: malformed.to_string() })?;
+    let index = if planted(Bug::ReadBeforeApplied) { 0 } else { index };
+    let applied = raft.wait(Some(TIMEOUT)).applied_index_at_least(Some(index), "read index").await;
+    applied.map(drop).map_err(|_| PeerError::Timeout)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    #[test]
+    fn reads_share_only_rounds_that_started_after_them() {
+        let (rounds, responses) = (ReadIndexRounds::default(), Semaphore::new(0));
+        let read = || {
+            Box::pin(rounds.pass(async {
+                responses.acquire().await.unwrap().forget();
+                Ok(())
+            }))
+        };
+        let mut reads = [read(), read(), read()];
+        let mut is_done = |index: usize| reads[index].as_mut().now_or_never().is_some();
+        assert!(!is_done(0) && !is_done(1) && !is_done(2));
+        responses.add_permits(1);
+        assert!(is_done(0));
+        assert!(!is_done(1) && !is_done(2), "the first round started before these reads");
+        responses.add_permits(1);
+        assert!(is_done(1) && is_done(2), "both reads share the second round");
     }
 }

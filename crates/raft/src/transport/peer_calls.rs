@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::{
     engine::entry::Types,
     group::{
-        read_index::{Leadership, ReadIndexRounds},
+        read_index::{Leadership, ReadIndexRounds, catch_up},
         role::Role,
     },
     id::{Identity, ReplicaId},
@@ -47,7 +47,7 @@ impl PeerCalls {
         let Role::Follower { leader } = *self.leadership.role.borrow() else {
             return Err(PeerError::Unreachable { reason: "no leader is known".to_owned() });
         };
-        self.reads.pass(&self.raft, &self.peer(leader)?).await
+        self.reads.pass(catch_up(&self.raft, &self.peer(leader)?)).await
     }
 
     /// Returns another replica's status, or `None` if it is not running or does not respond in time.
