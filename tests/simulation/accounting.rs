@@ -67,6 +67,14 @@ impl<'a> Accounting<'a> {
             let listed = self.verify_dead_letters(&mut oracle, route, &dead_letters);
             let due: Vec<EventName> = oracle.stored().filter(|name| route.matches(*name)).collect();
             self.world.trace.add(format_args!("{} has {stats:?}", route.path));
+            let settled = stats.delivered + stats.dead_lettered + stats.expired + stats.cancelled;
+            if stats.matched != settled + stats.pending {
+                oracle.violate(format!("{}: the counts do not add up: {stats:?}", route.path));
+            }
+            if oracle.has_seek(route) {
+                oracle.all_replayed(&listed);
+                continue;
+            }
             let uncertain = oracle.uncertain().filter(|name| route.matches(*name)).count();
             if !(due.len() as u64..=(due.len() + uncertain) as u64).contains(&stats.matched) {
                 oracle.violate(format!(
@@ -76,12 +84,11 @@ impl<'a> Accounting<'a> {
                     due.len()
                 ));
             }
-            let settled = stats.delivered + stats.dead_lettered + stats.expired + stats.cancelled;
             // Retention does not wait for disk space, so an event expires if a full disk prevents dead-lettering it.
             let may_expire = self.world.faults.lock().has(DISK_FULL);
             let expired = if may_expire { 0 } else { stats.expired };
-            if stats.matched != settled + stats.pending || expired + stats.cancelled > 0 {
-                oracle.violate(format!("{}: the counts do not add up: {stats:?}", route.path));
+            if expired + stats.cancelled > 0 {
+                oracle.violate(format!("{}: events expired or were cancelled: {stats:?}", route.path));
             }
             oracle.verify(|oracle| completeness::check_undelivered(&oracle.ledger, route, &listed));
             if stats.dead_lettered != known(&listed, withdrawals) {

@@ -5,6 +5,7 @@ mod clients;
 mod faults;
 mod member;
 mod observer;
+mod operator;
 
 use std::{
     collections::BTreeSet,
@@ -16,13 +17,13 @@ use std::{
     time::Duration,
 };
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use fanfare_model::{PartitionId, ReplicaId};
 use fanfare_raft::memory::MemoryNetwork;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::task::TaskTracker;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
     faults::Injector,
@@ -50,8 +51,6 @@ const STARTED_WITHIN: Duration = Duration::from_secs(60);
 const SETTLED_WITHIN: Duration = Duration::from_secs(120);
 /// The simulated time within which every replica must apply the last write.
 const CONVERGED_WITHIN: Duration = Duration::from_secs(5);
-/// How long a producer waits before it tries another node. This is longer than a node waits for a leader.
-const PRODUCER_TIMEOUT: Duration = Duration::from_millis(2_200);
 const PRODUCER_PAUSE_MS_MAX: u64 = 120;
 
 /// Runs `seed` and prints the verdict as a line of JSON, preceded by the trace if `prints` is set.
@@ -174,7 +173,11 @@ impl Cluster {
         self.tasks.spawn(self.clone().observe());
         self.tasks.spawn(self.clone().read_often());
         self.tasks.spawn(self.clone().change_catalog());
+        let is_ending = CancellationToken::new();
+        let operator = self.tasks.spawn(self.clone().operate(is_ending.clone()));
         Injector::new(self).fail_often().await?;
+        is_ending.cancel();
+        timeout(SETTLED_WITHIN, operator).await.context("a seek was never acknowledged")??;
         *self.receiver_mode.lock() = ReceiverMode::Healthy;
         sleep(Duration::from_secs(2)).await;
         self.world.producers.lock().iter_mut().for_each(|producer| producer.end());
@@ -202,26 +205,23 @@ impl Cluster {
         }
     }
 
-    /// Runs producer `index`, publishing each batch through a random running node.
+    /// Runs producer `index`, publishing each stream or batch through a random running node.
     async fn produce(self: Arc<Self>, index: u32, tenant: fanfare_catalog::Tenant) {
-        let rng = &self.world.rng;
+        let on_any_node = || {
+            self.any_member().running().map(|incarnation| Producer {
+                index,
+                world: self.world.clone(),
+                power: incarnation.power.clone(),
+                ingest: incarnation.node.ingest.clone(),
+                tenant,
+                pause_ms_max: PRODUCER_PAUSE_MS_MAX,
+            })
+        };
         loop {
-            let chosen = usize::try_from(rng.below(NODES)).expect("few nodes");
-            if let Some(incarnation) =
-                self.members[chosen].running().filter(|_| !self.is_quiet.load(Ordering::Relaxed))
-            {
-                let producer = Producer {
-                    index,
-                    world: self.world.clone(),
-                    power: incarnation.power.clone(),
-                    ingest: incarnation.node.ingest.clone(),
-                    tenant,
-                    pause_ms_max: PRODUCER_PAUSE_MS_MAX,
-                };
-                drop(incarnation);
-                drop(timeout(PRODUCER_TIMEOUT, producer.step()).await);
+            if let Some(producer) = on_any_node().filter(|_| !self.is_quiet.load(Ordering::Relaxed)) {
+                producer.step(on_any_node().as_ref().unwrap_or(&producer), &self.is_quiet).await;
             }
-            sleep(Duration::from_millis(rng.below(PRODUCER_PAUSE_MS_MAX))).await;
+            sleep(Duration::from_millis(self.world.rng.below(PRODUCER_PAUSE_MS_MAX))).await;
         }
     }
 

@@ -13,6 +13,8 @@ pub(crate) mod completeness;
 pub(crate) mod cursors;
 pub(crate) mod delivery_order;
 pub(crate) mod repeats;
+pub(crate) mod replay;
+pub(crate) mod sink_limits;
 
 pub(crate) mod leaders;
 pub(crate) mod replicas;

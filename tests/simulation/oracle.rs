@@ -24,6 +24,8 @@ use crate::{
         offsets::{self, Offsets},
         rejections::Rejections,
         repeats::{self, Repeats},
+        replay::Replay,
+        sink_limits::SinkLoad,
     },
     ledger::{Arrival, IncarnationStart, Ledger, Outcome, Tenure},
     retention::Retention,
@@ -45,14 +47,19 @@ pub(crate) struct Oracle {
     cursors: Cursors,
     pub(crate) repeats: Repeats,
     pub(crate) leaders: Leaders,
+    /// The subscription that was moved by a seek, if there is one.
+    replay: Option<Replay>,
+    pub(crate) sink_load: SinkLoad,
     violation: Option<String>,
 }
 
 /// A request that the receiver has not responded to yet.
 pub(crate) struct OpenRequest {
-    route: Route,
+    pub(crate) route: Route,
     events: Vec<EventName>,
-    tenure: Tenure,
+    pub(crate) tenure: Tenure,
+    /// The request arrived after a seek of its subscription had started.
+    is_after_seek: bool,
 }
 
 impl Oracle {
@@ -89,7 +96,13 @@ impl Oracle {
     ) {
         let committed = match outcome {
             Ok(committed) => committed,
-            Err(rejection) => return self.rejections.reject(name, rejection),
+            Err(rejection) => {
+                self.rejections.reject(name, rejection);
+                if self.is_stored(name) {
+                    self.verify(|oracle| oracle.rejections.check_stored(name));
+                }
+                return;
+            }
         };
         self.acknowledged.insert(name);
         let position = (committed.partition, committed.offset.0);
@@ -178,10 +191,13 @@ impl Oracle {
         }
         let partition = self.partitions[&route.account];
         let tenure = self.ledger.incarnation + takeovers[usize::from(partition)];
+        let is_after_seek = self.has_seek(route);
         for arrival in self.ledger.request(route, &events, tenure) {
-            self.verify(|oracle| oracle.check_arrival(node, partition, &arrival));
+            if !is_after_seek {
+                self.verify(|oracle| oracle.check_arrival(node, partition, &arrival));
+            }
         }
-        Some(OpenRequest { route, events, tenure })
+        Some(OpenRequest { route, events, tenure, is_after_seek })
     }
 
     fn check_arrival(&mut self, node: u64, partition: u16, arrival: &Arrival) -> anyhow::Result<()> {
@@ -203,10 +219,37 @@ impl Oracle {
 
     pub(crate) fn record_response(&mut self, request: &OpenRequest, outcome: Outcome) {
         self.ledger.record_response(request.route, &request.events, request.tenure, outcome);
+        if let Some(replay) = &mut self.replay
+            && request.is_after_seek
+            && matches!(outcome, Outcome::Accepted { .. })
+        {
+            replay.accept(&request.events);
+        }
+    }
+
+    /// Records that a seek of `route` to `offset` is starting. A seek repeats and skips events on purpose, so from now
+    /// on the [replay](crate::invariants::replay) invariant replaces the other delivery invariants for this route.
+    pub(crate) fn begin_seek(&mut self, route: Route, offset: u64) {
+        self.replay = Some(Replay::new(route, offset));
+    }
+
+    pub(crate) fn has_seek(&self, route: Route) -> bool {
+        self.replay.as_ref().is_some_and(|replay| replay.route.path == route.path)
+    }
+
+    /// Runs the final check for the route that was moved by a seek, once nothing is pending.
+    pub(crate) fn all_replayed(&mut self, dead_letters: &DeadLetters<'_>) {
+        self.verify(|oracle| {
+            let replay = oracle.replay.as_ref().expect("a seek should have started");
+            replay.check(oracle.identities.positions(), &oracle.ledger, dead_letters)
+        });
     }
 
     /// Records that a leader reports all events of `route` below `offset` as settled.
     pub(crate) fn settled_below(&mut self, route: Route, offset: u64) {
+        if self.has_seek(route) {
+            return;
+        }
         let partition = self.partitions[&route.account];
         self.verify(|oracle| {
             oracle.cursors.advance(route, partition, offset, &oracle.offsets, &oracle.ledger)

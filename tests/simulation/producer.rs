@@ -1,10 +1,16 @@
 //! Simulated producers. Each owns a few keys, publishes their events in order, and retries until they are acknowledged.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+mod stream;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use fanfare_catalog::Tenant;
-use fanfare_ingest::Ingest;
-use tokio::time::sleep;
+use fanfare_ingest::{Ingest, PublishOutcome};
+use tokio::time::{sleep, timeout};
 
 use crate::{
     calls::Call,
@@ -13,7 +19,11 @@ use crate::{
 };
 
 pub(crate) const PRODUCERS: u32 = 4;
-const BATCH_EVENTS_MAX: u64 = 6;
+const BATCH_EVENTS_MAX: usize = 6;
+/// The probability, in percent, that a step publishes through a stream instead of sending one batch.
+const STREAM_CHANCE: u64 = 50;
+/// How long a producer waits for a response. This is longer than a node waits for a leader.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How many of a key's newest events may be republished. Older ones may have left the log and the dedup window.
 const REPEATED_MAX: u64 = 8;
 
@@ -70,14 +80,19 @@ pub(crate) struct Producer {
 impl Producer {
     pub(crate) async fn run(self) {
         loop {
-            self.step().await;
+            self.step(&self, &AtomicBool::new(false)).await;
             sleep(Duration::from_millis(self.world.rng.below(self.pause_ms_max))).await;
         }
     }
 
-    /// Publishes the next batch, and occasionally a duplicate or conflicting event.
-    pub(crate) async fn step(&self) {
-        if let Some(batch) = self.next_batch() {
+    /// Publishes through one stream or sends one batch, and occasionally follows up with a duplicate or conflicting
+    /// event. `other` is the same producer on any node. A stream ends early once `is_quiet` is set.
+    pub(crate) async fn step(&self, other: &Self, is_quiet: &AtomicBool) {
+        if self.world.rng.chance(STREAM_CHANCE) {
+            self.stream(other, is_quiet).await;
+        } else {
+            let pending = self.oldest_pending();
+            let batch = if pending.is_empty() { self.create_events(BATCH_EVENTS_MAX) } else { pending };
             self.publish(&batch).await;
         }
         match self.world.rng.below(20) {
@@ -97,8 +112,8 @@ impl Producer {
         u32::try_from(self.world.rng.below(self.world.topology.keys_per_producer().into())).expect("few keys")
     }
 
-    /// Returns the pending events, or new ones if none are pending.
-    fn next_batch(&self) -> Option<Vec<EventName>> {
+    /// Returns the unacknowledged events in order, after abandoning those that are too old to be resent.
+    fn pending(&self) -> Vec<EventName> {
         let mut producers = self.world.producers.lock();
         let state = &mut producers[self.index as usize];
         let (now_us, age_us_max) = (self.world.trace.now_us(), self.world.retention.repeat_age_us_max());
@@ -110,35 +125,58 @@ impl Producer {
                 self.world.oracle.lock().abandon(name);
             }
         }
-        if state.pending.is_empty() {
-            if state.is_ended {
-                return None;
-            }
-            for _ in 0..self.world.rng.between(1, BATCH_EVENTS_MAX) {
-                let key = self.any_key();
-                let number = state.next[key as usize];
-                state.next[key as usize] += 1;
-                let name = self.name(key, number);
-                state.created_us.insert(name, now_us);
-                state.pending.push(name);
-            }
-        }
-        Some(state.pending.clone())
+        state.pending.clone()
     }
 
+    /// Returns the first batch of unacknowledged events. Sending it cannot break the order, whatever else is in flight.
+    fn oldest_pending(&self) -> Vec<EventName> {
+        self.pending().into_iter().take(BATCH_EVENTS_MAX).collect()
+    }
+
+    /// Creates between 1 and `count_max` events, or none if the producer has ended.
+    fn create_events(&self, count_max: usize) -> Vec<EventName> {
+        let mut producers = self.world.producers.lock();
+        let state = &mut producers[self.index as usize];
+        let count = if state.is_ended { 0 } else { self.world.rng.between(1, count_max as u64) };
+        let create = |_| {
+            let key = self.any_key();
+            let name = self.name(key, state.next[key as usize]);
+            state.next[key as usize] += 1;
+            state.created_us.insert(name, self.world.trace.now_us());
+            state.pending.push(name);
+            name
+        };
+        (0..count).map(create).collect()
+    }
+
+    /// Publishes `batch` in one unary request, unless it is empty.
     async fn publish(&self, batch: &[EventName]) {
+        if batch.is_empty() {
+            return;
+        }
+        let (call, events) = self.begin_call(batch);
+        let publishing = self.ingest.publish(self.tenant, events.iter().map(Vec::as_slice));
+        if let Some(outcomes) = self.response(publishing).await {
+            self.complete_call(call, batch, &outcomes);
+        }
+    }
+
+    /// Records that `batch` is being sent, and returns its encoded events.
+    fn begin_call(&self, batch: &[EventName]) -> (Call<'_>, Vec<Vec<u8>>) {
         let world = &self.world;
         world.trace.add(format_args!("publish {batch:?}"));
-        let events: Vec<Vec<u8>> = batch.iter().map(|name| name.encode()).collect();
         batch.iter().for_each(|name| world.oracle.lock().sent(*name));
-        let call = Call::begin(&world.calls, self.index as usize);
-        let outcomes = self.ingest.publish(self.tenant, events.iter().map(Vec::as_slice)).await;
-        if self.power.is_off() {
-            drop(call);
-            return std::future::pending().await;
-        }
-        let waited = call.complete(&outcomes);
-        for (name, outcome) in batch.iter().zip(&outcomes) {
+        (Call::begin(&world.calls, self.index as usize), batch.iter().map(|name| name.encode()).collect())
+    }
+
+    /// Waits for a response. Returns `None` if it times out or the node has crashed.
+    async fn response<T>(&self, response: impl Future<Output = T>) -> Option<T> {
+        timeout(RESPONSE_TIMEOUT, response).await.ok().filter(|_| !self.power.is_off())
+    }
+
+    fn complete_call(&self, call: Call<'_>, batch: &[EventName], outcomes: &[PublishOutcome]) {
+        let (world, waited) = (&self.world, call.complete(outcomes));
+        for (name, outcome) in batch.iter().zip(outcomes) {
             world.trace.add(format_args!("outcome {name} {outcome:?}"));
             world.oracle.lock().record_outcome(*name, outcome, waited);
             if outcome.is_ok() {
@@ -161,10 +199,8 @@ impl Producer {
         let Some(name) = self.any_acknowledged() else { return };
         self.world.count("a different event was published with an existing ID");
         let event = name.encode_as(1);
-        let outcomes = self.ingest.publish(self.tenant, std::iter::once(event.as_slice())).await;
-        if self.power.is_off() {
-            return std::future::pending().await;
-        }
+        let publishing = self.ingest.publish(self.tenant, std::iter::once(event.as_slice()));
+        let Some(outcomes) = self.response(publishing).await else { return };
         self.world.trace.add(format_args!("contradiction {name} {outcomes:?}"));
         let mut oracle = self.world.oracle.lock();
         match &outcomes[0] {

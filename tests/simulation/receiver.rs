@@ -123,7 +123,7 @@ async fn respond(
     receiver_mode: Arc<Mutex<ReceiverMode>>,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, io::Error> {
-    let path = request.uri().path().to_owned();
+    let (path, sink) = (request.uri().path().to_owned(), request.uri().to_string());
     let body = request.into_body().collect().await.map_err(io::Error::other)?.to_bytes();
     let events = match serde_json::from_slice(&body).map_err(io::Error::other)? {
         Value::Array(events) => events,
@@ -154,6 +154,13 @@ async fn respond(
             if after_ms > 100 {
                 world.count("the receiver was slow");
             }
+            // The node may time out on a slow request and send the next one, so only prompt requests count.
+            let _in_progress = (after_ms <= 100).then(|| {
+                let mut oracle = world.oracle.lock();
+                let in_progress = oracle.sink_load.begin(sink, node, request.tenure);
+                oracle.verify(|_| in_progress.check(request.route));
+                in_progress
+            });
             sleep(Duration::from_millis(after_ms)).await;
             StatusCode::OK
         }

@@ -102,7 +102,7 @@ impl Report {
             self.seeds, self.simulated_s
         );
         println!(
-            "{} events acknowledged, {} requests; at most {} redeliveries per partition after a crash",
+            "{} events acknowledged, {} requests; at most {} redeliveries per subscription after a crash",
             self.acknowledged, self.requests, self.repeats_max
         );
         println!("incarnations ended: {:?}", self.ends);

@@ -27,16 +27,30 @@ pub(crate) struct Route {
     types: &'static [&'static str],
     /// Whether events are sent in batches, which the receiver accepts or rejects as a whole.
     batch_events: bool,
+    /// The sink's limit on concurrent requests.
+    pub(crate) concurrency_max: Option<u32>,
+    requests_per_second_max: Option<u32>,
 }
 
 pub(crate) const ROUTES: [Route; 4] = [
-    Route { path: "/all", account: 0, types: &TYPES, batch_events: false },
-    Route { path: "/placed", account: 0, types: &[TYPES[0]], batch_events: true },
-    Route { path: "/other", account: 1, types: &TYPES, batch_events: false },
-    Route { path: "/third", account: 2, types: &TYPES, batch_events: true },
+    Route::new("/all", 0),
+    Route { types: &[TYPES[0]], batch_events: true, ..Route::new("/placed", 0) },
+    Route { concurrency_max: Some(2), ..Route::new("/other", 1) },
+    Route { batch_events: true, requests_per_second_max: Some(100), ..Route::new("/third", 2) },
 ];
 
 impl Route {
+    const fn new(path: &'static str, account: u32) -> Self {
+        Self {
+            path,
+            account,
+            types: &TYPES,
+            batch_events: false,
+            concurrency_max: None,
+            requests_per_second_max: None,
+        }
+    }
+
     pub(crate) fn of(path: &str) -> Option<Self> {
         ROUTES.into_iter().find(|route| route.path == path)
     }
@@ -148,7 +162,7 @@ async fn subscription(control: &Control, tenant: Tenant, route: Route) -> Result
     let sinks = control.list_sinks(tenant, &ListRequest { after: None, limit: 100 })?;
     let sink = match sinks.items.iter().find(|sink| sink.description == route.path) {
         Some(sink) => sink.clone(),
-        None => control.create_sink(tenant, sink_settings(route)).await?,
+        None => control.create_sink(tenant, sink_settings(route, 0)).await?,
     };
     let selectors = route
         .types
@@ -165,16 +179,22 @@ async fn subscription(control: &Control, tenant: Tenant, route: Route) -> Result
     Ok(control.create_subscription(tenant, settings, StartAt::Earliest).await?.subscription.id.to_string())
 }
 
-fn sink_settings(route: Route) -> SinkSettings {
+/// Returns the settings for sink `number` of a route. The sinks of a route differ only in the URL's query.
+pub(crate) fn sink_settings(route: Route, number: u32) -> SinkSettings {
     SinkSettings {
         name: None,
         description: route.path.to_owned(),
         kind: Some(Kind::Webhook(WebhookSink {
-            destination: format!("http://{HOST}{}", route.path),
+            destination: format!("http://{HOST}{}?sink={number}", route.path),
             batch_events: route.batch_events,
             batch_events_max: BATCH_EVENTS_MAX,
             ..WebhookSink::default()
         })),
-        delivery: DeliverySettings { timeout_ms: Some(1_000), ..DeliverySettings::default() },
+        delivery: DeliverySettings {
+            timeout_ms: Some(1_000),
+            concurrency_max: route.concurrency_max,
+            requests_per_second_max: route.requests_per_second_max,
+            ..DeliverySettings::default()
+        },
     }
 }

@@ -39,6 +39,11 @@ impl SharedRng {
         self.below(100) < percent
     }
 
+    /// Returns a random element. `items` must not be empty.
+    pub(crate) fn choose<'a, T>(&self, items: &'a [T]) -> &'a T {
+        &items[self.0.lock().random_range(0..items.len())]
+    }
+
     pub(crate) fn next(&self) -> u64 {
         self.0.lock().random()
     }

@@ -9,29 +9,39 @@ use std::{
 use fanfare_control::EventTypeSettings;
 use fanfare_ingest::{ReadError, ReadRejection};
 use fanfare_model::{Offset, PartitionId, StartAt};
+use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::{Cluster, member::MemberIncarnation};
 use crate::{node::PARTITIONS, reader};
 
 /// The timeout for each client call.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of reads that start on one node within [`READ_SPREAD_MS`].
+const CONCURRENT_READS: usize = 4;
+const READ_SPREAD_MS: u64 = 200;
 /// How many of a partition's newest events a reader requests.
 const TAIL_EVENTS: u64 = 12;
 
 impl Cluster {
-    /// Repeatedly reads the newest events through a random node.
+    /// Repeatedly reads the newest events through a random node. The reads overlap if the node is slow to respond, so
+    /// that a follower has to decide which of them can share a ReadIndex round.
     pub(super) async fn read_often(self: Arc<Self>) {
         let rng = &self.world.rng;
         loop {
             sleep(Duration::from_millis(rng.between(5, 150))).await;
             let Some(incarnation) = self.any_member().running() else { continue };
             let partition = u16::try_from(rng.below(PARTITIONS.into())).expect("few partitions");
-            if let Ok(Err(rejection)) = timeout(CALL_TIMEOUT, self.read_tail(&incarnation, partition)).await
-                && !incarnation.power.is_off()
-            {
-                self.check_read_error(&incarnation, partition, &rejection);
-            }
+            let read = async || {
+                sleep(Duration::from_millis(rng.below(READ_SPREAD_MS))).await;
+                if let Ok(Err(rejection)) =
+                    timeout(CALL_TIMEOUT, self.read_tail(&incarnation, partition)).await
+                    && !incarnation.power.is_off()
+                {
+                    self.check_read_error(&incarnation, partition, &rejection);
+                }
+            };
+            join_all((0..CONCURRENT_READS).map(|_| read())).await;
         }
     }
 
