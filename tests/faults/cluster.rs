@@ -31,8 +31,12 @@ const SETTINGS: [(&str, &str); 6] = [
     ("FANFARE_STORAGE__RETENTION_BYTES", "256MiB"),
 ];
 const DISK_BYTES: u64 = 1 << 30;
-const PRODUCERS: usize = 32;
-/// The delay between a producer's requests. It keeps requests in flight while letting a round fit in memory.
+const UNARY_PRODUCERS: usize = 6;
+/// These send five times as often as a unary producer, so that a leadership transfer finds several requests in flight.
+const FAST_STREAMS: usize = 3;
+/// These send a third as often, so that they are still sending new requests when an election ends.
+const SLOW_STREAMS: usize = 18;
+/// The delay between a unary producer's requests. It keeps requests in flight while letting a round fit in memory.
 const REST_MS: u64 = 10;
 /// The number of acknowledgements that shows that publishing works.
 const EVENTS: usize = 100;
@@ -84,7 +88,10 @@ impl Cluster {
             WebhookSink { destination: receiver.url(), batch_events: batch > 1, ..WebhookSink::default() };
         clients[0].create_type(EVENT_TYPE).await?;
         let subscription = clients[0].subscribe_webhook(EVENT_TYPE, webhook).await?;
-        let producers = Producers::start_with_delay(rest, batch, PRODUCERS, EVENT_TYPE, clients.clone());
+        let mut producers =
+            Producers::start_with_delay(rest, batch, UNARY_PRODUCERS, EVENT_TYPE, clients.clone());
+        producers.add_streams(rest / 5, batch, FAST_STREAMS, EVENT_TYPE);
+        producers.add_streams(rest * 3, batch, SLOW_STREAMS, EVENT_TYPE);
         let cluster = Self { machines, clients, producers, receiver, subscription };
         cluster.wait_for_progress(Duration::ZERO).await?;
         Ok(cluster)

@@ -100,16 +100,18 @@ async fn run(faults: &[&Fault], record: &Record) -> anyhow::Result<()> {
         inject_until_effective(&mut cluster, fault, record).await?;
     }
     let Cluster { clients, producers, receiver, subscription, .. } = cluster;
+    let rejected = producers.rejected();
     let acknowledged = producers.finish().await?;
     let reads = readers.finish().await;
     let delivered = check_delivered(&receiver, &acknowledged, DEADLINE).await;
     let (late, repeats) = find_late(&receiver);
     let mut misplaced = Vec::new();
     for client in &clients {
-        misplaced.extend(find_misplaced(client, &acknowledged).await?);
+        misplaced.extend(find_misplaced(client, &acknowledged, &rejected).await?);
     }
     record.add_round(&Round {
         acknowledged: acknowledged.len(),
+        rejected: rejected.len(),
         misplaced: misplaced.len(),
         is_delivered: delivered.is_ok(),
         late: late.len(),
@@ -119,7 +121,7 @@ async fn run(faults: &[&Fault], record: &Record) -> anyhow::Result<()> {
     reads?;
     ensure!(
         misplaced.is_empty(),
-        "{} events are duplicated or misplaced; first: {}",
+        "{} events are duplicated, misplaced or falsely rejected; first: {}",
         misplaced.len(),
         misplaced[0]
     );

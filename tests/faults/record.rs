@@ -26,7 +26,10 @@ pub(crate) struct Record {
 /// The results of checking one cluster's events.
 pub(crate) struct Round {
     pub(crate) acknowledged: usize,
-    /// The number of events that were duplicated or not at their acknowledged position, summed over all nodes.
+    /// The number of events that were rejected and never resent.
+    pub(crate) rejected: usize,
+    /// The number of events that were duplicated, not at their acknowledged position or stored despite a rejection,
+    /// summed over all nodes.
     pub(crate) misplaced: usize,
     pub(crate) is_delivered: bool,
     /// The number of events that were delivered after a later event of the same key.
@@ -72,6 +75,7 @@ impl Record {
     pub(crate) fn add_round(&self, round: &Round) -> anyhow::Result<()> {
         self.add(&json!({
             "acknowledged": round.acknowledged,
+            "rejected": round.rejected,
             "misplaced": round.misplaced,
             "undeliveredRounds": usize::from(!round.is_delivered),
             "late": round.late,
@@ -122,12 +126,13 @@ impl Record {
         let soon: u64 = faults.values().flatten().filter_map(|line| line["soon"].as_u64()).sum();
         writeln!(
             report,
-            "{} clusters, {} events acknowledged, {soon} of them within 5 s of a fault\n\
-             {} not stored once where they were acknowledged, {} delivered after a later one of their key, {} \
-             clusters without all deliveries, {} events delivered again\n\
+            "{} clusters, {} events acknowledged, {soon} of them within 5 s of a fault, {} rejected and not resent\n\
+             {} duplicated, misplaced or falsely rejected, {} delivered out of order, {} clusters with missing \
+             deliveries, {} redeliveries\n\
              {} reads found the newest event, {} clusters with a read that did not",
             rounds.len(),
             sum("acknowledged"),
+            sum("rejected"),
             sum("misplaced"),
             sum("late"),
             sum("undeliveredRounds"),

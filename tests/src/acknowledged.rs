@@ -1,5 +1,7 @@
 //! Producers that record which events were acknowledged, and checks that those events were stored and delivered.
 
+mod stream;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -19,6 +21,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+use self::stream::StreamProducer;
 use crate::{
     client::{Client, assert_accounted, event},
     receiver::Receiver,
@@ -33,8 +36,8 @@ const RETRY: Duration = Duration::from_millis(5);
 /// The ID and position of the most recently acknowledged event.
 pub type Newest = Option<(String, Position)>;
 
-/// A group of producers that publish numbered events, each with its own keys. Each key has one event in flight at a
-/// time, which is retried until it is acknowledged.
+/// A group of producers that publish numbered events, each with its own keys. A unary producer has one event per key in
+/// flight, which it retries until it is acknowledged. For pipelined producers, see [`Self::add_streams`].
 pub struct Producers {
     acknowledged: Arc<Mutex<BTreeMap<String, Position>>>,
     newest: watch::Sender<Newest>,
@@ -42,6 +45,7 @@ pub struct Producers {
     failures: Arc<AtomicUsize>,
     stop: Arc<AtomicBool>,
     clients: watch::Sender<Vec<Client>>,
+    rejected: Arc<Mutex<BTreeSet<String>>>,
     tasks: JoinSet<()>,
 }
 
@@ -93,24 +97,49 @@ impl Producers {
         let (acknowledged, stop) = (Arc::default(), Arc::default());
         let flow = Arc::new(Mutex::new(Flow::begin()));
         let (newest, failures) = (watch::Sender::default(), Arc::default());
-        let mut producers =
-            Self { acknowledged, newest, flow, failures, stop, clients, tasks: JoinSet::new() };
-        for index in 0..count {
-            let producer = Producer {
-                index,
-                batch_events,
-                event_type,
-                rest,
-                clients: producers.clients.subscribe(),
-                acknowledged: producers.acknowledged.clone(),
-                newest: producers.newest.clone(),
-                flow: producers.flow.clone(),
-                failures: producers.failures.clone(),
-                stop: producers.stop.clone(),
-            };
+        let (rejected, tasks) = (Arc::default(), JoinSet::new());
+        let mut producers = Self { acknowledged, newest, flow, failures, stop, clients, rejected, tasks };
+        for _ in 0..count {
+            let producer = producers.next_producer(rest, batch_events, event_type);
             producers.tasks.spawn(producer.run());
         }
         producers
+    }
+
+    /// Adds `count` producers that use `PublishStream`. Each sends a request every `rest` without waiting for results,
+    /// and regularly moves on to the next node.
+    pub fn add_streams(
+        &mut self,
+        rest: Duration,
+        batch_events: usize,
+        count: usize,
+        event_type: &'static str,
+    ) {
+        for _ in 0..count {
+            let producer = self.next_producer(rest, batch_events, event_type);
+            self.tasks.spawn(StreamProducer::new(producer, self.rejected.clone()).run());
+        }
+    }
+
+    fn next_producer(&self, rest: Duration, batch_events: usize, event_type: &'static str) -> Producer {
+        Producer {
+            index: self.tasks.len(),
+            batch_events,
+            event_type,
+            rest,
+            clients: self.clients.subscribe(),
+            acknowledged: self.acknowledged.clone(),
+            newest: self.newest.clone(),
+            flow: self.flow.clone(),
+            failures: self.failures.clone(),
+            stop: self.stop.clone(),
+        }
+    }
+
+    /// Returns the IDs of the events that a stream rejected and that were never resent. None of them may be stored.
+    #[must_use]
+    pub fn rejected(&self) -> BTreeSet<String> {
+        self.rejected.lock().clone()
     }
 
     /// Replaces the clients that the producers use.
@@ -209,10 +238,7 @@ impl Producer {
                 if self.stop.load(Ordering::Relaxed) {
                     return;
                 }
-                let client = {
-                    let clients = self.clients.borrow();
-                    clients[next % clients.len()].clone()
-                };
+                let client = self.client(next);
                 if let Ok(Some(positions)) = timeout(CALL_TIMEOUT, publish(&client, &open)).await {
                     open = self.note_acknowledged(open, positions);
                 }
@@ -228,6 +254,17 @@ impl Producer {
         }
     }
 
+    fn client(&self, number: usize) -> Client {
+        let clients = self.clients.borrow();
+        clients[number % clients.len()].clone()
+    }
+
+    fn acknowledge(&self, id: String, position: Position) {
+        self.newest.send_replace(Some((id.clone(), position)));
+        self.acknowledged.lock().insert(id, position);
+        self.flow.lock().add();
+    }
+
     /// Records the events that have a position and returns the others.
     fn note_acknowledged(
         &self,
@@ -238,9 +275,7 @@ impl Producer {
         let mut rejected = Vec::new();
         for (event, position) in events.into_iter().zip(positions) {
             if let Some(position) = position {
-                self.newest.send_replace(Some((event.id.clone(), position)));
-                self.acknowledged.lock().insert(event.id, position);
-                self.flow.lock().add();
+                self.acknowledge(event.id, position);
             } else {
                 rejected.push(event);
             }
@@ -264,15 +299,17 @@ async fn publish(client: &Client, events: &[CloudEvent]) -> Option<Vec<Option<Po
 
 /// Checks that every acknowledged event is stored exactly once, at the acknowledged position.
 pub async fn check_stored(client: &Client, acknowledged: &BTreeMap<String, Position>) -> anyhow::Result<()> {
-    let wrong = find_misplaced(client, acknowledged).await?;
+    let wrong = find_misplaced(client, acknowledged, &BTreeSet::new()).await?;
     ensure!(wrong.is_empty(), "{} events are duplicated or misplaced; first: {}", wrong.len(), wrong[0]);
     Ok(())
 }
 
-/// Returns a message for each event that is stored twice or is not at its acknowledged position.
+/// Returns a message for each event that is stored twice, is not at its acknowledged position, or is stored although it
+/// is in `rejected`.
 pub async fn find_misplaced(
     client: &Client,
     acknowledged: &BTreeMap<String, Position>,
+    rejected: &BTreeSet<String>,
 ) -> anyhow::Result<Vec<String>> {
     let (mut stored, mut wrong) = (BTreeMap::new(), Vec::new());
     for found in client.read_all().await? {
@@ -281,6 +318,9 @@ pub async fn find_misplaced(
         if let Some(before) = stored.insert(event.id.clone(), position) {
             wrong.push(format!("{} is stored twice: at {before:?} and {position:?}", event.id));
         }
+    }
+    for (id, position) in stored.iter().filter(|(id, _)| rejected.contains(*id)) {
+        wrong.push(format!("{id} was rejected, but is stored at {position:?}"));
     }
     for (id, position) in acknowledged {
         if stored.get(id) != Some(position) {
