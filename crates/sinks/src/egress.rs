@@ -9,8 +9,10 @@ mod budget;
 mod connector;
 mod destination;
 mod network_stack;
+mod pinning;
 mod proxy;
 mod tls;
+pub(crate) mod x509;
 
 use std::net::IpAddr;
 
@@ -22,6 +24,7 @@ pub(crate) use connector::{Connector, DialError, OpenConnection, resolve};
 pub(crate) use destination::{basic_authorization, parse_url};
 pub(crate) use network_stack::SystemNetwork;
 pub use network_stack::{NetworkStack, Socket};
+pub(crate) use pinning::CustomRoots;
 pub use proxy::{EgressProxy, ProxyUrlError};
 pub(crate) use tls::{SystemRoots, TlsCredentials, problem as tls_problem};
 

@@ -9,14 +9,16 @@ use rustls::{
     sign::{CertifiedKey, SingleCertAndKey},
 };
 
+use super::pinning::CustomRoots;
+
 /// The TLS session cache size for a sink with custom certificates. Such a sink has only one destination.
 const SESSIONS_MAX: usize = 8;
 
 /// A sink's custom certificates.
 #[derive(Default)]
 pub(crate) struct TlsCredentials {
-    /// The CA certificates to trust instead of the system roots.
-    pub(crate) ca_roots: Option<RootCertStore>,
+    /// The certificates to trust instead of the system roots.
+    pub(crate) ca_roots: Option<Arc<CustomRoots>>,
     /// The client certificate to present if the receiver requests one.
     pub(crate) client: Option<CertifiedKey>,
 }
@@ -52,8 +54,10 @@ impl SystemRoots {
         if ca_roots.is_none() && client.is_none() {
             return self.shared.clone();
         }
-        let roots = ca_roots.map_or_else(|| self.roots.clone(), Arc::new);
-        let builder = builder().with_root_certificates(roots);
+        let builder = match ca_roots {
+            Some(roots) => builder().dangerous().with_custom_certificate_verifier(roots),
+            None => builder().with_root_certificates(self.roots.clone()),
+        };
         let mut config = match client {
             Some(certificate) => {
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certificate)))
@@ -82,21 +86,9 @@ pub(super) fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
 pub(crate) fn problem(error: &io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref::<Error>()?;
     let problem = match error {
-        Error::InvalidCertificate(problem) => match problem {
-            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                "the receiver's certificate has expired"
-            }
-            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                "the receiver's certificate is not valid yet"
-            }
-            CertificateError::UnknownIssuer => {
-                "the receiver's certificate is not signed by a CA that the sink trusts"
-            }
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                "the receiver's certificate is not valid for the destination's host"
-            }
-            other => return Some(format!("the receiver's certificate is not valid: {other}")),
-        },
+        Error::InvalidCertificate(problem) => {
+            return Some(format!("the receiver's certificate {}", certificate_problem(problem)));
+        }
         Error::AlertReceived(AlertDescription::CertificateRequired | AlertDescription::NoCertificate) => {
             "the receiver requires a client certificate"
         }
@@ -115,7 +107,63 @@ pub(crate) fn problem(error: &io::Error) -> Option<String> {
             | AlertDescription::CertificateUnknown
             | AlertDescription::AccessDenied,
         ) => "the receiver rejected the client certificate",
-        other => return Some(other.to_string()),
+        Error::AlertReceived(AlertDescription::HandshakeFailure | AlertDescription::InsufficientSecurity) => {
+            "the receiver rejected the handshake. Check that it has an RSA, ECDSA P-256, ECDSA P-384 or Ed25519 key, \
+             that it supports ECDHE with AES-GCM or ChaCha20, and whether it requires a client certificate"
+        }
+        Error::AlertReceived(AlertDescription::ProtocolVersion) | Error::PeerIncompatible(_) => {
+            "the receiver has no TLS version or cipher suite in common with the sink. Enable TLS 1.3, or TLS 1.2 with \
+             ECDHE and AES-GCM"
+        }
+        Error::AlertReceived(AlertDescription::UnrecognisedName) => {
+            "the receiver has no certificate for the destination's host"
+        }
+        Error::AlertReceived(alert) => {
+            let code = u8::from(*alert);
+            return Some(format!("the receiver sent TLS alert {code}. Check its log for the reason"));
+        }
+        Error::InvalidMessage(_) => {
+            "the receiver's response is not valid TLS. Check that the destination's port serves https"
+        }
+        _ => "the receiver violated the TLS protocol",
     };
     Some(problem.to_owned())
+}
+
+/// Completes a sentence that starts with "the receiver's certificate".
+fn certificate_problem(problem: &CertificateError) -> &'static str {
+    const INVALID: &str = "or its chain is not valid. Inspect it with `openssl s_client`";
+    match problem {
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired",
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => "is not valid yet",
+        CertificateError::UnknownIssuer => "is not signed by a CA that the sink trusts",
+        CertificateError::NotValidForNameContext { presented, .. } if presented.is_empty() => {
+            "has no subject alternative name. Reissue it with the destination's host in subjectAltName"
+        }
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            "is not valid for the destination's host"
+        }
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            "is not valid for servers. Reissue it with the extended key usage serverAuth"
+        }
+        CertificateError::BadSignature => {
+            "has an invalid signature. Check that the sink trusts the current CA, and that RSA keys have at least \
+             2048 bits"
+        }
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "uses an unsupported algorithm. Reissue its chain with RSA, ECDSA P-256 or ECDSA P-384 keys, and SHA-256 \
+             or SHA-384"
+        }
+        CertificateError::Other(other) => match other.0.downcast_ref() {
+            Some(webpki::Error::CaUsedAsEndEntity) => {
+                "is self-signed or is a CA certificate. To trust it, add it to the sink's CA certificates"
+            }
+            Some(webpki::Error::UnsupportedCertVersion) => {
+                "is not X.509 v3. Reissue it with the destination's host in subjectAltName"
+            }
+            _ => INVALID,
+        },
+        _ => INVALID,
+    }
 }

@@ -1,9 +1,10 @@
 //! A webhook's custom CA certificates and client certificate.
 
+use std::sync::Arc;
+
 use fanfare_model::Timestamp;
 use fanfare_proto::v1::WebhookSink;
 use http::Uri;
-use jiff::{civil::DateTime, tz::TimeZone};
 use rustls::{
     Error, RootCertStore,
     crypto::ring,
@@ -11,11 +12,15 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use crate::{ConfigError, Failure, egress::TlsCredentials};
+use crate::{
+    ConfigError, Failure,
+    egress::{CustomRoots, TlsCredentials, x509},
+};
 
 const CA_CERTIFICATES: &str = "webhook.ca_certificates";
 const CERTIFICATE: &str = "webhook.client_certificate";
 const KEY: &str = "webhook.client_key";
+const KEY_TYPES: &str = "an RSA key of at least 2048 bits, an ECDSA P-256 or P-384 key, or an Ed25519 key";
 
 /// Parses and validates the certificates in `config` for a receiver at `origin`.
 pub(super) fn credentials(config: &WebhookSink, origin: &Uri) -> Result<TlsCredentials, ConfigError> {
@@ -35,7 +40,7 @@ pub(super) fn credentials(config: &WebhookSink, origin: &Uri) -> Result<TlsCrede
 /// Returns the time when the client certificate expires, or `None` if there is no certificate.
 pub(super) fn expiry(config: &WebhookSink) -> Result<Option<Timestamp>, ConfigError> {
     let Some(identity) = client_identity(config)? else { return Ok(None) };
-    let expires = identity.cert.first().and_then(|certificate| not_after(certificate));
+    let expires = identity.cert.first().and_then(|certificate| Some(*x509::validity(certificate)?.end()));
     expires.map(Some).ok_or_else(|| ConfigError::new(CERTIFICATE, "has no expiry date"))
 }
 
@@ -58,22 +63,38 @@ pub(super) fn expired(expires: Option<Timestamp>, now_ms: u64) -> Option<Failure
     Some(Failure::new(Failure::TLS, &message))
 }
 
-fn ca_roots(pem: &str) -> Result<RootCertStore, ConfigError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(CA_CERTIFICATES, pem)? {
-        roots.add(certificate).map_err(|error| {
-            let problem =
-                format!("has a certificate that cannot be trusted ({error}): use X.509 v3 certificates");
-            ConfigError::new(CA_CERTIFICATES, problem)
-        })?;
+fn ca_roots(pem: &str) -> Result<Arc<CustomRoots>, ConfigError> {
+    let certificates = certificates(CA_CERTIFICATES, pem)?;
+    let mut store = RootCertStore::empty();
+    for (number, certificate) in (1..).zip(&certificates) {
+        let problem = if store.add(certificate.clone()).is_err() {
+            "cannot be trusted because it is malformed: use X.509 certificates".to_owned()
+        } else if !store
+            .roots
+            .last()
+            .is_some_and(|root| x509::is_supported_key(&root.subject_public_key_info))
+        {
+            format!("has an unsupported key: use a certificate with {KEY_TYPES}")
+        } else {
+            continue;
+        };
+        return Err(ConfigError::new(
+            CA_CERTIFICATES,
+            format!("is not usable: certificate {number} {problem}"),
+        ));
     }
-    Ok(roots)
+    Ok(CustomRoots::new(store, certificates))
 }
 
 fn certified_key(chain: &str, key: &str) -> Result<CertifiedKey, ConfigError> {
     let chain = certificates(CERTIFICATE, chain)?;
-    let unusable = "is not a supported private key: use an RSA, ECDSA or Ed25519 key in PEM format, without a passphrase";
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| ConfigError::new(KEY, unusable))?;
+    let unusable = || {
+        let problem = format!(
+            "is not a supported private key: use {KEY_TYPES}, in PEM format and without a passphrase"
+        );
+        ConfigError::new(KEY, problem)
+    };
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| unusable())?;
     CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| match error {
         Error::InconsistentKeys(_) => ConfigError::new(
             KEY,
@@ -82,7 +103,7 @@ fn certified_key(chain: &str, key: &str) -> Result<CertifiedKey, ConfigError> {
         Error::InvalidCertificate(_) => {
             ConfigError::new(CERTIFICATE, "has a certificate that is not X.509 v3")
         }
-        _ => ConfigError::new(KEY, unusable),
+        _ => unusable(),
     })
 }
 
@@ -101,78 +122,5 @@ fn certificates(field: &'static str, pem: &str) -> Result<Vec<CertificateDer<'st
             field,
             "is not PEM: include everything from -----BEGIN CERTIFICATE----- to -----END CERTIFICATE-----",
         )),
-    }
-}
-
-/// Returns a certificate's `notAfter` time (RFC 5280, 4.1), which rustls does not expose.
-fn not_after(certificate: &[u8]) -> Option<Timestamp> {
-    /// The tag of the optional version field, `[0]`.
-    const VERSION: u8 = 0xa0;
-    const UTC_TIME: u8 = 0x17;
-    let mut fields = element(element(certificate)?.content)?.content;
-    if element(fields)?.tag == VERSION {
-        fields = element(fields)?.rest;
-    }
-    for _serial_algorithm_issuer in 0..3 {
-        fields = element(fields)?.rest;
-    }
-    let end = element(element(element(fields)?.content)?.rest)?;
-    let digits = str::from_utf8(end.content).ok()?;
-    // A two-digit year is in the range 1950 to 2049.
-    let century = match end.tag {
-        UTC_TIME if digits < "5" => "20",
-        UTC_TIME => "19",
-        _ => "",
-    };
-    let end = DateTime::strptime("%Y%m%d%H%M%SZ", format!("{century}{digits}")).ok()?;
-    let end = end.to_zoned(TimeZone::UTC).ok()?.timestamp().as_millisecond();
-    Some(Timestamp(u64::try_from(end).unwrap_or(0)))
-}
-
-/// A DER element and the bytes that follow it.
-struct Element<'a> {
-    tag: u8,
-    content: &'a [u8],
-    rest: &'a [u8],
-}
-
-fn element(bytes: &[u8]) -> Option<Element<'_>> {
-    let (&[tag, length], rest) = bytes.split_first_chunk()?;
-    let (length, rest) = match length {
-        0..0x80 => (usize::from(length), rest),
-        _ => {
-            let (digits, rest) = rest.split_at_checked(usize::from(length & 0x7f))?;
-            let length = digits.iter().try_fold(0_usize, |length, &digit| {
-                length.checked_mul(256).map(|length| length + usize::from(digit))
-            })?;
-            (length, rest)
-        }
-    };
-    let (content, rest) = rest.split_at_checked(length)?;
-    Some(Element { tag, content, rest })
-}
-
-#[cfg(test)]
-mod tests {
-    use rcgen::{CertificateParams, KeyPair};
-
-    use super::*;
-
-    #[test]
-    fn expiry_is_parsed_in_both_time_formats() {
-        let key = KeyPair::generate().unwrap();
-        for (year, seconds) in
-            [(1950, 0), (2049, 2_493_072_000), (2050, 2_524_608_000), (9999, 253_370_764_800)]
-        {
-            let mut parameters = CertificateParams::new(vec!["a.test".to_owned()]).unwrap();
-            parameters.not_after = rcgen::date_time_ymd(year, 1, 1);
-            let certificate = parameters.self_signed(&key).unwrap();
-            assert_eq!(not_after(certificate.der()), Some(Timestamp(seconds * 1_000)), "{year}");
-            let der = certificate.der();
-            assert!(
-                (0..der.len()).all(|end| not_after(&der[..end]).is_none()),
-                "a fragment is not a certificate"
-            );
-        }
     }
 }

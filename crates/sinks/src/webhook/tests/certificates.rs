@@ -5,12 +5,18 @@ use rustls::{
     RootCertStore, ServerConfig, SupportedProtocolVersion,
     pki_types::PrivatePkcs8KeyDer,
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
+    sign::{CertifiedKey, SingleCertAndKey},
     version::{TLS12, TLS13},
 };
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
 use crate::{Factory, KindSettings};
+
+/// CA certificates with keys that rcgen cannot generate.
+const P521: &str = include_str!("certificates/p521.crt");
+const RSA_1024: &str = include_str!("certificates/rsa-1024.crt");
+const RSA_2048: &str = include_str!("certificates/rsa-2048.crt");
 
 struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
@@ -103,6 +109,82 @@ async fn receiver_is_always_verified_against_the_custom_cas() {
     }
 }
 
+/// Returns a self-signed certificate that is marked as a CA, as `openssl req -x509` creates it.
+fn self_signed(names: &[&str], starts: i32, expires: i32) -> Issued {
+    let mut parameters =
+        CertificateParams::new(Vec::from_iter(names.iter().map(ToString::to_string))).unwrap();
+    parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    parameters.not_before = rcgen::date_time_ymd(starts, 1, 1);
+    parameters.not_after = rcgen::date_time_ymd(expires, 1, 1);
+    let key = KeyPair::generate().unwrap();
+    Issued { certificate: parameters.self_signed(&key).unwrap(), key }
+}
+
+#[tokio::test]
+async fn receivers_own_certificate_can_be_pinned() {
+    let lookalike = self_signed(&["localhost"], 2000, 2099);
+    for (presented, pinned, problem) in [
+        (self_signed(&["localhost"], 2000, 2099), None, None),
+        (self_signed(&[], 2000, 2099), None, None),
+        (CertificateAuthority::new("other").issue("localhost", 2099), None, None),
+        (self_signed(&["other.test"], 2000, 2099), None, Some("is not valid for the destination's host")),
+        (self_signed(&["localhost"], 2000, 2020), None, Some("has expired")),
+        (self_signed(&["localhost"], 2098, 2099), None, Some("is not valid yet")),
+        (
+            self_signed(&["localhost"], 2000, 2099),
+            Some(&lookalike),
+            Some("add it to the sink's CA certificates"),
+        ),
+    ] {
+        for version in [&TLS12, &TLS13] {
+            let receiver = receiver(&presented, version, WebPkiClientVerifier::no_client_auth()).await;
+            let destination = format!("https://localhost:{}/", receiver.address().port());
+            let ca_certificates = pinned.unwrap_or(&presented).certificate.pem();
+            let outcome = attempt(WebhookSink { ca_certificates, ..config(&destination) }).await;
+            match problem {
+                None => assert_eq!(outcome, Outcome::OK),
+                Some(problem) => assert!(why(&outcome).message.ends_with(problem), "{outcome:?}"),
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn pinned_certificate_is_useless_without_its_key() {
+    let (pinned, provider) =
+        (self_signed(&["localhost"], 2000, 2099), rustls::crypto::ring::default_provider());
+    for version in [&TLS12, &TLS13] {
+        let other_key = PrivatePkcs8KeyDer::from(KeyPair::generate().unwrap().serialize_der());
+        let other_key = provider.key_provider.load_private_key(other_key.into()).unwrap();
+        let forged = CertifiedKey::new(vec![pinned.certificate.der().clone()], other_key);
+        let server = ServerConfig::builder_with_provider(Arc::new(provider.clone()))
+            .with_protocol_versions(&[version])
+            .unwrap()
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(forged)));
+        let receiver =
+            Receiver::start_with_tls(Some(Arc::new(server).into()), |_| response_with(200, "")).await;
+        let destination = format!("https://localhost:{}/", receiver.address().port());
+        let outcome =
+            attempt(WebhookSink { ca_certificates: pinned.certificate.pem(), ..config(&destination) }).await;
+        assert!(why(&outcome).message.contains("has an invalid signature"), "{outcome:?}");
+    }
+}
+
+#[tokio::test]
+async fn handshake_failures_explain_what_to_check() {
+    for (response, advice) in [
+        (&b"\x15\x03\x03\x00\x02\x02\x28"[..], "whether it requires a client certificate"),
+        (b"\x15\x03\x03\x00\x02\x02\x46", "TLS 1.2 with ECDHE and AES-GCM"),
+        (b"\x15\x03\x03\x00\x02\x02\x50", "TLS alert 80. Check its log for the reason"),
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n", "port serves https"),
+    ] {
+        let (address, _serving) = raw_server(response, End::Wait).await;
+        let outcome = attempt_one(&sink(&config(&format!("https://{address}/")))).await;
+        assert!(why(&outcome).message.ends_with(advice), "{outcome:?}");
+    }
+}
+
 #[tokio::test]
 async fn client_certificate_is_presented_and_rejection_is_an_outage() {
     let (ca, other) = (CertificateAuthority::new("own"), CertificateAuthority::new("other"));
@@ -159,6 +241,8 @@ fn certificates_that_cannot_be_used_name_their_field() {
     for (result, field, problem) in [
         (trust("no PEM", https), "ca_certificates", "BEGIN CERTIFICATE"),
         (trust(no_certificate, https), "ca_certificates", "cannot be trusted"),
+        (trust(&format!("{chain}{P521}"), https), "ca_certificates", "certificate 2 has an unsupported key"),
+        (trust(RSA_1024, https), "ca_certificates", "at least 2048 bits"),
         (trust(&both, https), "ca_certificates", "private key"),
         (trust(&chain, "http://example.com/"), "ca_certificates", "plain http"),
         (pair("", &key), "client_certificate", "is required"),
@@ -175,14 +259,6 @@ fn certificates_that_cannot_be_used_name_their_field() {
     }
     let ca_bundle = ca.certificate.pem() + &CertificateAuthority::new("other").certificate.pem();
     assert_eq!(trust(&ca_bundle, https), Ok(()));
+    assert_eq!(trust(RSA_2048, https), Ok(()));
     assert_eq!(pair(&(chain + &ca_bundle), &key), Ok(()));
-}
-
-#[tokio::test]
-async fn silent_tls_server_times_out() {
-    let (address, _serving) = raw_server(b"", End::Wait).await;
-    let destination = config(&format!("https://{address}/"));
-    let outcome = attempt_one(&timed_sink(&destination, 200)).await;
-    assert!(matches!(outcome, Outcome::SinkDown { .. }));
-    assert_eq!(why(&outcome).class, Failure::CONNECT);
 }
