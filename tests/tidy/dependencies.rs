@@ -7,12 +7,13 @@ use toml::Table;
 use crate::source::{root, sources};
 
 /// Leaf crates that any crate may depend on.
-const LEAF_CRATES: &[&str] = &["codec", "environment", "fairness", "metrics", "tls"];
+const LEAF_CRATES: &[&str] = &["codec", "dial", "environment", "fairness", "metrics", "tls"];
 
 /// The workspace crates that each crate may depend on, in addition to [`LEAF_CRATES`]. Every crate except `log` and `proto`
 /// may also depend on `model`.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("codec", &[]),
+    ("dial", &[]),
     ("environment", &[]),
     ("fairness", &[]),
     ("metrics", &[]),

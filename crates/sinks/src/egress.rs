@@ -8,9 +8,12 @@ mod address;
 mod budget;
 mod connector;
 mod destination;
+mod dialer;
 mod network_stack;
 mod pinning;
 mod proxy;
+mod rotation;
+mod status_line;
 mod tls;
 pub(crate) mod x509;
 
@@ -20,12 +23,15 @@ use ipnet::IpNet;
 
 pub use budget::ConnectionLimits;
 pub(crate) use budget::{AccountBudget, ConnectionPermit, EgressBudget};
-pub(crate) use connector::{Connector, DialError, OpenConnection, resolve};
+pub(crate) use connector::Connector;
 pub(crate) use destination::{basic_authorization, parse_url};
+pub(crate) use dialer::{DialError, Dialer, OpenConnection, Route, check_addresses, resolve, resolver};
 pub(crate) use network_stack::SystemNetwork;
 pub use network_stack::{NetworkStack, Socket};
 pub(crate) use pinning::CustomRoots;
 pub use proxy::{EgressProxy, ProxyUrlError};
+pub(crate) use rotation::{Lifetime, Rotation};
+pub(crate) use status_line::parse_status;
 pub(crate) use tls::{SystemRoots, TlsCredentials, problem as tls_problem};
 
 /// The addresses that sinks may connect to: public addresses, plus any that the operator allows.

@@ -30,7 +30,7 @@ impl Failure {
     pub const TIMEOUT: &'static str = "timeout";
     /// The connection closed before a response arrived.
     pub const CONNECTION_LOST: &'static str = "connection_lost";
-    /// The response was not valid HTTP, or its headers were too large.
+    /// The response was not valid HTTP.
     pub const PROTOCOL: &'static str = "protocol";
     pub const HTTP_STATUS: &'static str = "http_status";
     /// A 3xx response. Redirects are never followed.

@@ -1,5 +1,6 @@
 //! Stored events for this crate's tests, encoded by hand.
 
+pub(crate) mod network;
 pub(crate) mod proxy;
 
 use bytes::Bytes;

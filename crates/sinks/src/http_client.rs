@@ -7,6 +7,7 @@
 mod burst;
 mod pool;
 mod response;
+mod status_probe;
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +18,10 @@ use http_body_util::Full;
 use tokio::time::Instant;
 
 use self::{pool::Pool, response::BodyEnd};
-use crate::{MaySend, Outcome, egress::Connector};
+use crate::{
+    MaySend, Outcome,
+    egress::{Connector, Dialer},
+};
 
 pub(crate) const AGENT: &str = concat!("Fanfare/", env!("CARGO_PKG_VERSION"));
 
@@ -30,7 +34,7 @@ pub(crate) struct HttpClient {
 
 impl HttpClient {
     pub(crate) fn new(connector: Connector, origin: Uri, timeout: Duration, clock: Arc<dyn Clock>) -> Self {
-        Self { pool: Pool::new(connector, origin), timeout, clock }
+        Self { pool: Pool::new(Dialer::new(connector, &origin)), timeout, clock }
     }
 
     /// Sends a request and returns the outcome for all of its events. `request` receives the current Unix time in

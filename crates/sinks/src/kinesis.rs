@@ -6,12 +6,12 @@
 
 mod arn;
 mod connection;
+mod http;
 mod response;
 
 use std::{sync::Arc, time::Duration};
 
 use aws_sdk_kinesis::{
-    Client,
     primitives::Blob,
     types::{PutRecordsRequestEntry, builders::PutRecordsRequestEntryBuilder},
 };
@@ -19,11 +19,11 @@ use fanfare_model::Event;
 use fanfare_proto::v1::KinesisSink;
 use tokio::{sync::OnceCell, time::timeout};
 
-use self::connection::StreamAccess;
+use self::connection::{StreamAccess, StreamClient};
 use crate::{
     AttemptFuture, Capabilities, ConfigError, Delivery, EgressPolicy, Failure, MaySend, Outcome, Sink,
     cloudevent::{OVERHEAD_BYTES, write_json},
-    egress::AccountBudget,
+    egress::{AccountBudget, NetworkStack, SystemNetwork},
     kind::{BuildContext, SinkKind},
 };
 
@@ -42,7 +42,8 @@ const BATCH_BYTES_MAX: usize = 2 << 20;
 pub(crate) struct Kinesis {
     access: StreamAccess,
     /// Created by the first attempt, because credentials are loaded asynchronously.
-    client: OnceCell<Client>,
+    client: OnceCell<StreamClient>,
+    network: Arc<dyn NetworkStack>,
     budget: AccountBudget,
     timeout: Duration,
 }
@@ -61,11 +62,16 @@ impl SinkKind for KinesisSink {
 
     fn build(&self, context: &BuildContext<'_>) -> Result<Arc<dyn Sink>, ConfigError> {
         let (access, budget) = (StreamAccess::new(self, context.policy)?, context.budget.clone());
-        Ok(Arc::new(Kinesis { access, client: OnceCell::new(), budget, timeout: context.timeout }))
+        Ok(Arc::new(Kinesis::new(access, budget, context.timeout)))
     }
 }
 
 impl Kinesis {
+    fn new(access: StreamAccess, budget: AccountBudget, timeout: Duration) -> Self {
+        let network = Arc::new(SystemNetwork(budget.clone()));
+        Self { access, client: OnceCell::new(), network, budget, timeout }
+    }
+
     /// Writes `records` and returns one outcome for each, in order.
     async fn put(&self, records: Vec<PutRecordsRequestEntry>, may_send: &MaySend<'_>) -> Vec<Outcome> {
         let count = records.len();
@@ -74,11 +80,17 @@ impl Kinesis {
             Err(why) => return vec![Outcome::SinkDown { after: None, why }; count],
         };
         let request = async {
-            let client = self.client.get_or_init(|| self.access.connect(&self.budget)).await;
-            let request = client.put_records().stream_arn(self.access.arn()).set_records(Some(records));
+            let client = self.client.get_or_init(|| self.access.connect(&self.network)).await;
+            let request = client.sdk.put_records().stream_arn(self.access.arn()).set_records(Some(records));
             if may_send() { Some(request.send().await) } else { None }
         };
-        match timeout(self.timeout, request).await {
+        let result = timeout(self.timeout, request).await;
+        if let Some(client) = self.client.get()
+            && !matches!(result, Ok(None))
+        {
+            client.http.record(matches!(result, Ok(Some(Ok(_)))));
+        }
+        match result {
             Ok(None) => vec![Outcome::Withheld; count],
             Ok(Some(Ok(output))) => response::by_record(&output, count, self.access.body_visibility()),
             Ok(Some(Err(error))) => {

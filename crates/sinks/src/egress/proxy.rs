@@ -1,22 +1,16 @@
 //! The operator's HTTP proxy, through which sinks open `CONNECT` tunnels.
 
-use std::{
-    fmt, io,
-    net::{IpAddr, SocketAddr},
-};
+use std::{fmt, io, net::IpAddr};
 
 use fanfare_model::Secret;
 use http::StatusCode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use url::Url;
 
-use super::{
-    destination::basic_authorization,
-    network_stack::{NetworkStack, Socket},
-};
+use super::{destination::basic_authorization, network_stack::Socket, status_line::parse_status};
 
 /// The maximum size of the status line and headers of the proxy's response.
-const HEAD_BYTES_MAX: usize = 8 * 1024;
+const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// An HTTP proxy for all sink connections.
 #[derive(Clone)]
@@ -40,6 +34,10 @@ pub enum ProxyUrlError {
 /// The reason that a connection through the proxy failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProxyError {
+    #[error("cannot resolve the host name of the operator's proxy")]
+    Resolve,
+    #[error("the operator's proxy did not open a tunnel to the destination in time")]
+    Timeout,
     #[error("cannot connect to the operator's proxy: {}", .0.kind())]
     Unreachable(#[source] io::Error),
     #[error("the operator's proxy returned an invalid HTTP response")]
@@ -71,8 +69,9 @@ impl EgressProxy {
     /// Replaces the URL's credentials with the given `USER:PASSWORD`.
     #[must_use]
     pub fn with_credentials(mut self, credentials: &Secret) -> Self {
-        let credentials = credentials.expose();
-        let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+        // The setters escape every special character except '%', which they assume to start an escape.
+        let credentials = credentials.expose().replace('%', "%25");
+        let (user, password) = credentials.split_once(':').unwrap_or((&credentials, ""));
         let set = self.url.set_username(user).and_then(|()| self.url.set_password(Some(password)));
         set.expect("a URL with a host can have user info");
         self
@@ -95,13 +94,16 @@ impl EgressProxy {
         self.url.as_str()
     }
 
-    /// Opens a tunnel to `target`, which is a host and port.
-    pub(super) async fn connect(
-        &self,
-        network: &dyn NetworkStack,
-        target: &str,
-    ) -> Result<Socket, ProxyError> {
-        let mut socket = self.reach(network).await.map_err(ProxyError::Unreachable)?;
+    pub(super) fn host(&self) -> &str {
+        self.url.host_str().unwrap_or_default()
+    }
+
+    pub(super) fn port(&self) -> u16 {
+        self.url.port().unwrap_or(80)
+    }
+
+    /// Turns a connection to the proxy into a tunnel to `target`, which is a host and port.
+    pub(super) async fn open_tunnel(&self, socket: &mut Socket, target: &str) -> Result<(), ProxyError> {
         let mut request = format!("CONNECT {target} HTTP/1.1\r\nhost: {target}\r\n");
         if let Some(authorization) = basic_authorization(&self.url) {
             request.push_str("proxy-authorization: ");
@@ -110,53 +112,33 @@ impl EgressProxy {
         }
         request.push_str("\r\n");
         socket.write_all(request.as_bytes()).await.map_err(ProxyError::Unreachable)?;
-        match read_status(&mut socket).await? {
-            status if status.is_success() => Ok(socket),
+        match read_status(socket).await? {
+            status if status.is_success() => Ok(()),
             status @ StatusCode::PROXY_AUTHENTICATION_REQUIRED => Err(ProxyError::Credentials(status)),
             status if status.is_server_error() => Err(ProxyError::NotReached(status)),
             status => Err(ProxyError::Denied(status)),
         }
-    }
-
-    /// Connects to the proxy. The operator chose its address, so the egress policy does not apply.
-    async fn reach(&self, network: &dyn NetworkStack) -> io::Result<Socket> {
-        let host = self.url.host_str().unwrap_or_default();
-        let port = self.url.port_or_known_default().unwrap_or(80);
-        let literal = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
-        let addresses = match literal {
-            Ok(address) => vec![SocketAddr::new(address, port)],
-            Err(_) => network.resolve(host, port).await?,
-        };
-        let mut failure = io::ErrorKind::NotFound.into();
-        for address in addresses {
-            match network.connect(address).await {
-                Ok(socket) => return Ok(socket),
-                Err(error) => failure = error,
-            }
-        }
-        Err(failure)
     }
 }
 
 /// Reads exactly the status line and headers of the proxy's response. Any further bytes come from the destination.
 async fn read_status(socket: &mut Socket) -> Result<StatusCode, ProxyError> {
     let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
+    while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {
         if head.len() == HEAD_BYTES_MAX {
             return Err(ProxyError::NoProxy);
         }
         head.push(socket.read_u8().await.map_err(ProxyError::Unreachable)?);
     }
-    let status = head.strip_prefix(b"HTTP/1.").and_then(|rest| rest.get(2..5));
-    status.and_then(|digits| StatusCode::from_bytes(digits).ok()).ok_or(ProxyError::NoProxy)
+    parse_status(&head).ok_or(ProxyError::NoProxy)
 }
 
 /// Omits the credentials.
 impl fmt::Debug for EgressProxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EgressProxy")
-            .field("host", &self.url.host_str())
-            .field("port", &self.url.port_or_known_default())
+            .field("host", &self.host())
+            .field("port", &self.port())
             .field("resolves_names", &self.resolves_names)
             .finish_non_exhaustive()
     }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, Response, Uri};
+use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::{
     body::Incoming,
@@ -22,12 +22,17 @@ use tokio::{
     sync::Notify,
     time::{Instant, timeout_at},
 };
-use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
+use tokio_util::{
+    io::InspectReader,
+    task::{TaskTracker, task_tracker::TaskTrackerToken},
+};
 
-use super::burst::Burst;
+use super::{burst::Burst, status_probe::StatusProbe};
 use crate::{
     Failure, MaySend,
-    egress::{AccountBudget, BodyVisibility, ConnectionPermit, Connector, DialError, OpenConnection},
+    egress::{
+        AccountBudget, BodyVisibility, ConnectionPermit, DialError, Dialer, Lifetime, OpenConnection, Route,
+    },
 };
 
 /// The idle timeout. Many servers close idle connections after 5 s, so staying below that avoids most races with a
@@ -36,11 +41,14 @@ const IDLE_MAX: Duration = Duration::from_secs(4);
 /// How long after a burst starts its requests wait to reuse a busy connection, if connections are scarce.
 const REUSE_WAIT_MAX: Duration = Duration::from_millis(250);
 const CONNECTIONS_IDLE_MAX: usize = 256;
-/// The size of a connection's read buffer, which also limits the size of the response headers.
-const BUFFER_BYTES_MAX: usize = 16 * 1024;
+/// The maximum size of a connection's read buffer. Of a response with larger headers, only the status is read.
+const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) struct PooledConnection {
     requests: SendRequest<Full<Bytes>>,
+    route: Route,
+    lifetime: Lifetime,
+    probe: StatusProbe,
     pub(super) body_visibility: BodyVisibility,
 }
 
@@ -51,8 +59,7 @@ pub(super) struct DialPermit {
 }
 
 pub(super) struct Pool {
-    connector: Connector,
-    origin: Uri,
+    dialer: Dialer,
     idle: Arc<Mutex<Idle>>,
     idle_max: Duration,
     tasks: TaskTracker,
@@ -77,7 +84,7 @@ struct IdleConnection {
     connection: PooledConnection,
 }
 
-/// The reason that a request received no response.
+/// The reason that a request received no readable response.
 pub(super) enum RequestError {
     Dial(DialError),
     /// The wait for a permit from the account's connection budget timed out.
@@ -86,6 +93,8 @@ pub(super) enum RequestError {
     Withheld,
     /// The response headers did not arrive in time.
     Timeout,
+    /// The response has this status, but its headers cannot be parsed.
+    UnreadableHeaders(StatusCode),
     /// The connection ended, or the peer did not speak HTTP.
     Lost(hyper::Error),
 }
@@ -93,7 +102,7 @@ pub(super) enum RequestError {
 impl RequestError {
     /// Returns true if the connection closed without the peer sending invalid HTTP.
     fn is_lost_connection(&self) -> bool {
-        matches!(self, Self::Lost(error) if !error.is_parse() && !error.is_parse_too_large())
+        matches!(self, Self::Lost(error) if !error.is_parse())
     }
 }
 
@@ -104,10 +113,9 @@ impl From<DialError> for RequestError {
 }
 
 impl Pool {
-    pub(super) fn new(connector: Connector, origin: Uri) -> Self {
+    pub(super) fn new(dialer: Dialer) -> Self {
         Self {
-            connector,
-            origin,
+            dialer,
             idle: Arc::default(),
             idle_max: IDLE_MAX,
             tasks: TaskTracker::new(),
@@ -148,13 +156,13 @@ impl Pool {
             }
         };
         !self.connections.is_empty()
-            && self.connector.budget().is_scarce()
+            && self.dialer.budget().is_scarce()
             && timeout_at(deadline, returned).await.is_ok()
     }
 
     async fn dial_permit(&self) -> Result<DialPermit, RequestError> {
         let counted = self.connections.token();
-        let budget = self.connector.budget().connection().await.map_err(RequestError::NoPermit)?;
+        let budget = self.dialer.budget().connection().await.map_err(RequestError::NoPermit)?;
         Ok(DialPermit { _budget: budget, _counted: counted })
     }
 
@@ -178,7 +186,7 @@ impl Pool {
                 self.put_back(connection);
                 return Err(RequestError::Withheld);
             }
-            match exchange(&mut connection, waiting, deadline).await {
+            match self.exchange(&mut connection, waiting, deadline).await {
                 Ok(response) => return Ok((response, connection)),
                 Err(ExchangeError { unsent: Some(unsent), .. }) => waiting = unsent,
                 Err(ExchangeError { error, unsent: None }) if error.is_lost_connection() => {
@@ -198,7 +206,7 @@ impl Pool {
             self.put_back(connection);
             return Err(RequestError::Withheld);
         }
-        match exchange(&mut connection, waiting, deadline).await {
+        match self.exchange(&mut connection, waiting, deadline).await {
             Ok(response) => Ok((response, connection)),
             Err(ExchangeError { error, .. }) => Err(error),
         }
@@ -206,8 +214,11 @@ impl Pool {
 
     /// Returns a connection to the pool. Its last response must have been read completely.
     pub(super) fn put_back(&self, connection: PooledConnection) {
+        if connection.requests.is_closed() || connection.lifetime.has_ended(Instant::now()) {
+            return;
+        }
         // Any waiting request of the account can use the permit, but only this sink's requests can use the connection.
-        if connection.requests.is_closed() || self.connector.budget().is_awaited() {
+        if self.dialer.budget().is_awaited() {
             return;
         }
         let mut idle = self.idle.lock();
@@ -221,7 +232,7 @@ impl Pool {
             self.tasks.spawn(close_idle_connections(
                 Arc::downgrade(&self.idle),
                 self.idle_max,
-                self.connector.budget().clone(),
+                self.dialer.budget().clone(),
             ));
         }
     }
@@ -231,10 +242,15 @@ impl Pool {
     }
 
     async fn connect(&self, permit: DialPermit, deadline: Instant) -> Result<PooledConnection, RequestError> {
-        let limit = deadline.saturating_duration_since(Instant::now());
-        let OpenConnection { stream, body_visibility } = self.connector.connect(&self.origin, limit).await?;
+        let OpenConnection { stream, route, body_visibility } = self.dialer.connect(deadline).await?;
+        let probe = StatusProbe::default();
+        let recorder = probe.clone();
+        let stream = InspectReader::new(stream, move |received: &[u8]| recorder.record(received));
         let (requests, driver) = http1::Builder::new()
             .max_buf_size(BUFFER_BYTES_MAX)
+            .allow_spaces_after_header_name_in_responses(true)
+            .allow_obsolete_multiline_headers_in_responses(true)
+            .ignore_invalid_headers_in_responses(true)
             .handshake(TokioIo::new(stream))
             .await
             .map_err(RequestError::Lost)?;
@@ -245,7 +261,26 @@ impl Pool {
             // The driver has closed the socket.
             drop(permit);
         });
-        Ok(PooledConnection { requests, body_visibility })
+        let lifetime = Lifetime::starting(Instant::now());
+        Ok(PooledConnection { requests, route, lifetime, probe, body_visibility })
+    }
+
+    /// Sends `request` on `connection`, and records the result for the connection and its route.
+    async fn exchange(
+        &self,
+        connection: &mut PooledConnection,
+        request: Request<Full<Bytes>>,
+        deadline: Instant,
+    ) -> Result<Response<Incoming>, ExchangeError> {
+        let result = connection.send(request, deadline).await;
+        let is_success = match &result {
+            Ok(response) => response.status().is_success(),
+            Err(ExchangeError { error: RequestError::UnreadableHeaders(status), .. }) => status.is_success(),
+            Err(_) => false,
+        };
+        connection.lifetime.record(is_success, Instant::now());
+        self.dialer.record(connection.route, is_success);
+        result
     }
 }
 
@@ -275,18 +310,25 @@ struct ExchangeError {
     unsent: Option<Request<Full<Bytes>>>,
 }
 
-async fn exchange(
-    connection: &mut PooledConnection,
-    request: Request<Full<Bytes>>,
-    deadline: Instant,
-) -> Result<Response<Incoming>, ExchangeError> {
-    match timeout_at(deadline, connection.requests.try_send_request(request)).await {
-        Ok(Ok(response)) => Ok(response),
-        Ok(Err(mut error)) => {
-            let unsent = error.take_message();
-            Err(ExchangeError { error: RequestError::Lost(error.into_error()), unsent })
+impl PooledConnection {
+    async fn send(
+        &mut self,
+        request: Request<Full<Bytes>>,
+        deadline: Instant,
+    ) -> Result<Response<Incoming>, ExchangeError> {
+        self.probe.reset();
+        match timeout_at(deadline, self.requests.try_send_request(request)).await {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(mut error)) => {
+                let (unsent, error) = (error.take_message(), error.into_error());
+                let error = match self.probe.status() {
+                    Some(status) if error.is_parse() => RequestError::UnreadableHeaders(status),
+                    _ => RequestError::Lost(error),
+                };
+                Err(ExchangeError { error, unsent })
+            }
+            Err(_) => Err(ExchangeError { error: RequestError::Timeout, unsent: None }),
         }
-        Err(_) => Err(ExchangeError { error: RequestError::Timeout, unsent: None }),
     }
 }
 

@@ -2,10 +2,13 @@
 
 use std::{error::Error, io, time::Duration};
 
-use http::{HeaderMap, Response, StatusCode, header::RETRY_AFTER};
+use http::{
+    HeaderMap, Response, StatusCode,
+    header::{DATE, RETRY_AFTER},
+};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use jiff::fmt::rfc2822::DateTimeParser;
+use jiff::{civil::DateTime, fmt::rfc2822::DateTimeParser, tz::Offset};
 use tokio::time::{Instant, timeout_at};
 
 use super::pool::RequestError;
@@ -57,7 +60,8 @@ impl From<RequestError> for Outcome {
             RequestError::NoPermit(why) => down(why),
             RequestError::Withheld => Self::Withheld,
             RequestError::Timeout => retry(Failure::new(Failure::TIMEOUT, "the request timed out")),
-            RequestError::Lost(error) if error.is_parse() || error.is_parse_too_large() => {
+            RequestError::UnreadableHeaders(status) => outcome(status, None, b""),
+            RequestError::Lost(error) if error.is_parse() => {
                 down(Failure::new(Failure::PROTOCOL, &format!("the response is not valid HTTP: {error}")))
             }
             RequestError::Lost(error) if let Some(problem) = handshake_failure(&error) => {
@@ -128,32 +132,45 @@ fn outcome(status: StatusCode, after: Option<Duration>, excerpt: &[u8]) -> Outco
 }
 
 /// Parses `Retry-After` as seconds or an HTTP date, capped at one hour. A date in the past means no delay.
+///
+/// A date is compared with the response's `Date` header if there is one, because the receiver's clock may be wrong.
 fn retry_after(headers: &HeaderMap, now: i64) -> Option<Duration> {
-    let value = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
-    let wait = if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit()) {
-        value.parse().map_or(RETRY_AFTER_MAX, Duration::from_secs)
+    let header = |name| Some(headers.get(name)?.to_str().ok()?.trim());
+    let value = header(RETRY_AFTER)?;
+    let wait = if value.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
+        Duration::try_from_secs_f64(value.parse().ok()?).unwrap_or(RETRY_AFTER_MAX)
     } else {
-        let date = DateTimeParser::new().parse_timestamp(value).ok()?;
-        Duration::from_secs(u64::try_from(date.as_second() - now).unwrap_or(0))
+        let now = header(DATE).and_then(http_date).unwrap_or(now);
+        Duration::from_secs(u64::try_from(http_date(value)? - now).unwrap_or(0))
     };
     Some(wait.min(RETRY_AFTER_MAX))
 }
 
+/// Parses the three date formats of RFC 9110, section 5.6.7, and returns Unix seconds.
+fn http_date(text: &str) -> Option<i64> {
+    const RFC_850: &str = "%A, %d-%b-%y %H:%M:%S GMT";
+    const ASCTIME: &str = "%a %b %e %H:%M:%S %Y";
+    let obsolete = |format: &str| Offset::UTC.to_timestamp(DateTime::strptime(format, text)?);
+    let date = DateTimeParser::new().parse_timestamp(text);
+    Some(date.or_else(|_| obsolete(RFC_850)).or_else(|_| obsolete(ASCTIME)).ok()?.as_second())
+}
+
 /// Describes the step that failed without revealing the resolved addresses to the tenant.
 fn dial_failure(error: &DialError) -> Failure {
-    match error {
-        DialError::Forbidden => Failure::new(Failure::ADDRESS_FORBIDDEN, &error.to_string()),
-        DialError::Resolve(_) => {
-            Failure::new(Failure::DNS, "the destination's host name could not be resolved")
-        }
-        DialError::Connect(cause) => Failure::new(Failure::CONNECT, &cause.kind().to_string()),
-        DialError::Proxy(cause) => Failure::new(Failure::PROXY, &cause.to_string()),
-        DialError::Timeout(_) => Failure::new(Failure::CONNECT, &error.to_string()),
+    let class = match error {
+        DialError::Forbidden => Failure::ADDRESS_FORBIDDEN,
+        DialError::Resolve(_) | DialError::ResolveTimeout => Failure::DNS,
+        DialError::Connect(_) => Failure::CONNECT,
+        DialError::Proxy(_) => Failure::PROXY,
         DialError::Tls(cause) => {
-            let problem = tls_problem(cause).unwrap_or_else(|| cause.kind().to_string());
-            Failure::new(Failure::TLS, &format!("{error}: {problem}"))
+            let problem = tls_problem(cause).unwrap_or_else(|| match cause.kind() {
+                io::ErrorKind::UnexpectedEof => "the receiver closed the connection".to_owned(),
+                kind => kind.to_string(),
+            });
+            return Failure::new(Failure::TLS, &format!("{error}: {problem}"));
         }
-    }
+    };
+    Failure::new(class, &error.to_string())
 }
 
 #[cfg(test)]
@@ -226,7 +243,13 @@ mod tests {
             ("Sun, 06 Nov 1994 08:49:00 GMT", Some(0)),
             ("Mon, 06 Nov 2034 08:49:37 GMT", Some(3600)),
             ("-1", None),
-            ("1.5", None),
+            ("Sunday, 06-Nov-94 08:50:37 GMT", Some(60)),
+            ("Saturday, 26-Dec-26 02:10:09 GMT", Some(3600)),
+            ("Sun Nov  6 08:50:37 1994", Some(60)),
+            ("8.0", Some(8)),
+            ("1.2.3", None),
+            ("1e3", None),
+            ("inf", None),
             ("soon", None),
             ("", None),
         ] {
@@ -234,5 +257,12 @@ mod tests {
             assert_eq!(retry_after(&headers, now), wait_seconds.map(Duration::from_secs), "{value:?}");
         }
         assert_eq!(retry_after(&HeaderMap::new(), now), None);
+        let fraction = HeaderMap::from_iter([(RETRY_AFTER, "7.5".parse().unwrap())]);
+        assert_eq!(retry_after(&fraction, now), Some(Duration::from_millis(7_500)));
+        let slow_clock = HeaderMap::from_iter([
+            (DATE, "Sun, 06 Nov 1994 08:49:07 GMT".parse().unwrap()),
+            (RETRY_AFTER, "Sun, 06 Nov 1994 08:49:17 GMT".parse().unwrap()),
+        ]);
+        assert_eq!(retry_after(&slow_clock, now), Some(Duration::from_secs(10)));
     }
 }

@@ -5,7 +5,7 @@
 //! tenant's `endpoint_override`, because the credential and service endpoints belong to the operator and to AWS.
 
 use std::{
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -16,24 +16,20 @@ use std::{
 use aws_config::{BehaviorVersion, Region, SdkConfig, sts::AssumeRoleProvider, timeout::TimeoutConfig};
 use aws_sdk_kinesis::{
     Client,
-    config::{SharedHttpClient, StalledStreamProtectionConfig, retry::RetryConfig},
+    config::{StalledStreamProtectionConfig, retry::RetryConfig},
 };
-use aws_smithy_http_client::{
-    Builder, Connector,
-    proxy::ProxyConfig,
-    tls::{Provider, rustls_provider::CryptoMode},
-};
-use aws_smithy_runtime_api::client::dns::{DnsFuture, ResolveDns, ResolveDnsError};
 use fanfare_proto::v1::KinesisSink;
 use url::Host;
 
-use super::arn::{StreamArn, role_partition};
+use super::{
+    arn::{StreamArn, role_partition},
+    http::{AwsHttpClient, CONNECT_TIMEOUT},
+};
 use crate::{
     ConfigError, EgressPolicy,
-    egress::{AccountBudget, BodyVisibility, EgressProxy, SystemNetwork, parse_url, resolve},
+    egress::{BodyVisibility, DialError, EgressProxy, NetworkStack, check_addresses, parse_url},
 };
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The SDK's operation timeout, which bounds credential requests. It exceeds the maximum sink timeout, so it never
 /// affects the sink's own requests.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(31);
@@ -50,6 +46,12 @@ pub(super) struct StreamAccess {
     node_credentials: NodeCredentials,
 }
 
+/// An SDK client and the HTTP client that carries its requests.
+pub(super) struct StreamClient {
+    pub(super) sdk: Client,
+    pub(super) http: AwsHttpClient,
+}
+
 #[derive(Clone)]
 struct Role {
     arn: String,
@@ -62,6 +64,15 @@ struct Endpoint {
     url: String,
     policy: Arc<EgressPolicy>,
     privacy: EndpointPrivacy,
+}
+
+impl Endpoint {
+    /// Applies the policy to the addresses that the endpoint's host name resolves to.
+    fn admit(&self, addresses: &[SocketAddr]) -> Result<(), DialError> {
+        check_addresses(&self.policy, addresses)?;
+        addresses.iter().for_each(|address| self.privacy.note(&self.policy, address.ip()));
+        Ok(())
+    }
 }
 
 /// Whether the endpoint's responses are hidden. The client does not report which address responded, so they stay hidden
@@ -123,8 +134,9 @@ impl StreamAccess {
     }
 
     /// Creates a client with credentials. It connects on its first request.
-    pub(super) async fn connect(&self, budget: &AccountBudget) -> Client {
-        let base = self.base_config(budget).await;
+    pub(super) async fn connect(&self, network: &Arc<dyn NetworkStack>) -> StreamClient {
+        let mut http = AwsHttpClient::new(network.clone(), self.proxy.clone(), Arc::new(|_| Ok(())));
+        let base = self.base_config(http.clone()).await;
         let mut config = aws_sdk_kinesis::config::Builder::from(&base);
         if let Some(role) = &self.role {
             let assumed = AssumeRoleProvider::builder(&role.arn).session_name(SESSION_NAME).configure(&base);
@@ -134,19 +146,23 @@ impl StreamAccess {
             };
             config = config.credentials_provider(assumed.build().await);
         }
-        if let Some(endpoint) = &self.endpoint {
-            config =
-                config.endpoint_url(&endpoint.url).http_client(restricted_http(endpoint, budget.clone()));
+        if let Some(endpoint) = self.endpoint.clone() {
+            config = config.endpoint_url(&endpoint.url);
+            http = AwsHttpClient::new(
+                network.clone(),
+                None,
+                Arc::new(move |addresses| endpoint.admit(addresses)),
+            );
         }
-        Client::from_conf(config.build())
+        StreamClient { sdk: Client::from_conf(config.http_client(http.clone()).build()), http }
     }
 
-    async fn base_config(&self, budget: &AccountBudget) -> SdkConfig {
+    async fn base_config(&self, http: AwsHttpClient) -> SdkConfig {
         let timeouts =
             TimeoutConfig::builder().connect_timeout(CONNECT_TIMEOUT).operation_timeout(OPERATION_TIMEOUT);
         let loader = aws_config::defaults(BehaviorVersion::latest())
             .region(Region::new(self.region.clone()))
-            .http_client(unrestricted_http(budget.clone(), self.proxy.clone()))
+            .http_client(http)
             .retry_config(RetryConfig::disabled())
             .timeout_config(timeouts.build())
             .stalled_stream_protection(StalledStreamProtectionConfig::disabled());
@@ -160,31 +176,6 @@ impl StreamAccess {
             }
         }
     }
-}
-
-/// Creates an HTTP client that uses the proxy, if there is one. Plain `http` bypasses the proxy, because it is used to
-/// fetch credentials from the cloud's metadata service.
-fn unrestricted_http(budget: AccountBudget, proxy: Option<EgressProxy>) -> SharedHttpClient {
-    Builder::new().build_with_connector_fn(move |settings, components| {
-        let proxy = proxy.as_ref().map(|proxy| ProxyConfig::https(proxy.url()).expect("the URL was checked"));
-        let mut connector = Connector::builder();
-        connector
-            .set_proxy_config(proxy)
-            .set_connector_settings(settings.cloned())
-            .set_sleep_impl(components.and_then(|components| components.sleep_impl()));
-        connector
-            .tls_provider(Provider::Rustls(CryptoMode::Ring))
-            .build_with_resolver(UnrestrictedResolver { budget: budget.clone() })
-    })
-}
-
-fn restricted_http(endpoint: &Endpoint, budget: AccountBudget) -> SharedHttpClient {
-    let (policy, privacy) = (endpoint.policy.clone(), endpoint.privacy.clone());
-    Builder::new().tls_provider(Provider::Rustls(CryptoMode::Ring)).build_with_resolver(RestrictedResolver {
-        policy,
-        budget,
-        privacy,
-    })
 }
 
 fn role(
@@ -259,38 +250,4 @@ fn endpoint(config: &KinesisSink, policy: &EgressPolicy) -> Result<Option<Endpoi
     }
     let url = url.as_str().trim_end_matches('/').to_owned();
     Ok(Some(Endpoint { url, policy: Arc::new(policy.clone()), privacy }))
-}
-
-/// Resolves AWS host names within the account's DNS lookup budget.
-#[derive(Clone, Debug)]
-struct UnrestrictedResolver {
-    budget: AccountBudget,
-}
-
-impl ResolveDns for UnrestrictedResolver {
-    fn resolve_dns<'a>(&'a self, name: &'a str) -> DnsFuture<'a> {
-        DnsFuture::new(async move {
-            let addresses = self.budget.look_up(name, 0).await.map_err(ResolveDnsError::new)?;
-            Ok(addresses.into_iter().map(|address| address.ip()).collect())
-        })
-    }
-}
-
-/// Resolves host names to allowed addresses only. IP addresses bypass the resolver and are checked with the URL.
-#[derive(Clone, Debug)]
-struct RestrictedResolver {
-    policy: Arc<EgressPolicy>,
-    budget: AccountBudget,
-    privacy: EndpointPrivacy,
-}
-
-impl ResolveDns for RestrictedResolver {
-    fn resolve_dns<'a>(&'a self, name: &'a str) -> DnsFuture<'a> {
-        DnsFuture::new(async move {
-            let network = SystemNetwork(self.budget.clone());
-            let addresses = resolve(&network, &self.policy, name, 0).await.map_err(ResolveDnsError::new)?;
-            addresses.iter().for_each(|address| self.privacy.note(&self.policy, address.ip()));
-            Ok(addresses.into_iter().map(|address| address.ip()).collect())
-        })
-    }
 }

@@ -88,7 +88,7 @@ fn transport_failure(error: &SdkError<PutRecordsError>) -> Failure {
     if let Some(dial) = dial_error(error) {
         return match dial {
             DialError::Forbidden => Failure::new(Failure::ADDRESS_FORBIDDEN, &dial.to_string()),
-            _ => Failure::new(Failure::DNS, "the endpoint's host name could not be resolved"),
+            _ => Failure::new(Failure::DNS, &dial.to_string()),
         };
     }
     match error {

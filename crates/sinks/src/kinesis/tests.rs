@@ -2,12 +2,16 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use fanfare_environment::Environment;
 use fanfare_testkit::{ReceivedRequest, Receiver, TestResponse, response_with};
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+};
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::*;
 use crate::{
     EgressProxy, Factory, KindSettings,
-    fixture::{self, EventBuilder, always, delivery, proxy::Proxy},
+    fixture::{self, EventBuilder, always, delivery, network::FakeNetwork, proxy::Proxy},
     tests::Kind,
 };
 
@@ -48,7 +52,7 @@ fn dev() -> EgressPolicy {
 fn sink(config: &KinesisSink, policy: &EgressPolicy) -> Kinesis {
     let endpoint = config.endpoint_override.clone();
     let access = StreamAccess::new(config, policy).unwrap().with_fixed_credentials(endpoint);
-    Kinesis { access, client: OnceCell::new(), budget: fixture::budget(), timeout: TIMEOUT }
+    Kinesis::new(access, fixture::budget(), TIMEOUT)
 }
 
 /// Starts a fake `PutRecords` service. `failing` maps an event ID to its error code, if any.
@@ -223,6 +227,44 @@ async fn endpoint_that_resolves_to_a_forbidden_address_is_not_dialled() {
     assert_eq!(sink(&endpoint, &dev()).attempt(vec![delivery(1)], &always).await, [Outcome::OK]);
 }
 
+/// Forwards connections from `host` and `port` to `service`, and returns the bound port.
+async fn forward(host: &str, port: u16, service: &Receiver) -> (u16, AbortOnDropHandle<()>) {
+    let (listener, service) = (TcpListener::bind((host, port)).await.unwrap(), service.address());
+    let port = listener.local_addr().unwrap().port();
+    let forwarding = TaskTracker::new().spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut service = TcpStream::connect(service).await.unwrap();
+            TaskTracker::new().spawn(async move { copy_bidirectional(&mut client, &mut service).await });
+        }
+    });
+    (port, AbortOnDropHandle::new(forwarding))
+}
+
+/// Advances the clock without letting it run ahead of the real sockets afterwards.
+async fn skip(seconds: u64) {
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(seconds)).await;
+    tokio::time::resume();
+}
+
+#[tokio::test]
+async fn failures_and_dns_changes_move_the_sink_to_another_address() {
+    let (failing, healthy) = (Receiver::with_status(503).await, service(|_| None).await);
+    let (port, _first) = forward("127.0.0.1", 0, &failing).await;
+    let _others = (forward("127.0.0.2", port, &healthy).await, forward("127.0.0.3", port, &failing).await);
+    let endpoint = config(&format!("http://stream.test:{port}"));
+    let network = FakeNetwork::new();
+    network.set_addresses("stream.test", &["127.0.0.1", "127.0.0.2"]);
+    let sink = Kinesis { network: network.clone(), ..sink(&endpoint, &dev()) };
+    let is_delivered = async || sink.attempt(vec![delivery(1)], &always).await == [Outcome::OK];
+    assert!(!is_delivered().await);
+    skip(2).await;
+    assert!(is_delivered().await || is_delivered().await, "the sink stayed with the failing address");
+    network.set_addresses("stream.test", &["127.0.0.3"]);
+    skip(60).await;
+    assert!(!is_delivered().await, "the sink stayed with an address that the name has left");
+}
+
 #[tokio::test]
 async fn service_is_reached_through_the_operators_proxy() {
     let proxy = Proxy::with_status_line("HTTP/1.1 403 No").await;
@@ -232,8 +274,7 @@ async fn service_is_reached_through_the_operators_proxy() {
     let config = KinesisSink { endpoint_override: String::new(), ..config("") };
     let access = StreamAccess::new(&config, &policy).unwrap();
     let access = access.with_fixed_credentials("https://kinesis.invalid".to_owned());
-    let (budget, timeout) = (fixture::budget(), TIMEOUT);
-    let sink = Kinesis { access, client: OnceCell::new(), budget, timeout };
+    let sink = Kinesis::new(access, fixture::budget(), TIMEOUT);
     let outcomes = sink.attempt(vec![delivery(1)], &always).await;
     assert_eq!(class(&outcomes[0]), ("down", Failure::CONNECT));
     assert_eq!(proxy.targets(), ["kinesis.invalid:443"]);

@@ -1,6 +1,8 @@
+mod addresses;
 mod budget;
 mod certificates;
 mod proxy;
+mod responses;
 mod reuse;
 
 use std::{cell::Cell, convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
@@ -459,15 +461,12 @@ async fn raw_server(response: &'static [u8], end: End) -> (SocketAddr, RawServer
 
 #[tokio::test]
 async fn each_kind_of_failure_has_its_class() {
-    let huge_head: &[u8] =
-        Box::leak(format!("HTTP/1.1 200 OK\r\nx: {}\r\n\r\n", "x".repeat(40_000)).into_bytes().into());
     for (response, end, class, down) in [
         (&b""[..], End::Wait, Failure::TIMEOUT, false),
         (b"HTTP/1.1 200 OK\r\n", End::Wait, Failure::TIMEOUT, false),
         (b"", End::Close, Failure::CONNECTION_LOST, false),
         (b"HTTP/1.1 20", End::Close, Failure::CONNECTION_LOST, false),
         (b"SSH-2.0-OpenSSH_9.9\r\n\r\n", End::Wait, Failure::PROTOCOL, true),
-        (huge_head, End::Wait, Failure::PROTOCOL, true),
     ] {
         let (address, _serving) = raw_server(response, end).await;
         let config = config(&format!("http://{address}/"));

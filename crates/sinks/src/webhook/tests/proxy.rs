@@ -76,3 +76,15 @@ async fn proxy_rejection_is_an_outage_without_a_receiver_status() {
     assert_eq!(why(&outcome).message, "cannot connect to the operator's proxy: connection refused");
     assert_eq!(receiver.connections(), 0);
 }
+
+#[tokio::test]
+async fn credentials_from_a_file_are_sent_literally() {
+    use base64::{Engine, engine::general_purpose::STANDARD};
+    let proxy = Proxy::with_status_line("HTTP/1.1 403 No").await;
+    let credentials = "n%41 de@:p%40ss:/%";
+    let egress =
+        EgressProxy::new(&proxy.url()).unwrap().with_credentials(&Secret::new(credentials.to_owned()));
+    attempt_one(&sink_under(&config("http://127.0.0.1:8080/"), through(egress, dev()))).await;
+    let head = proxy.heads().remove(0);
+    assert!(head.contains(&format!("Basic {}\r\n", STANDARD.encode(credentials))), "{head}");
+}
