@@ -6,6 +6,7 @@
 //! All connections to a peer open and close together. If one fails, the in-flight messages on all of them are lost, and
 //! this is reported as a single disconnect.
 
+mod addresses;
 mod frame;
 mod handshake;
 mod inbound;
@@ -30,7 +31,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(crate) use self::handshake::HandshakeError;
 pub use self::socket::PeerTls;
-use self::{handshake::Handshake, outbound::OutboundPeer, socket::PeerSocket};
+use self::{addresses::AddressBook, handshake::Handshake, outbound::OutboundPeer, socket::PeerSocket};
 use crate::{
     initial_members::{BootstrapState, InitialMembers},
     roster::Roster,
@@ -47,6 +48,7 @@ pub struct TcpTransport {
     handshake: Handshake,
     /// `None` for plaintext connections.
     tls: Option<PeerTls>,
+    addresses: AddressBook,
     /// Set after construction, because the host that owns the inbox is created from this transport.
     inbox: Arc<OnceLock<Inbox>>,
     /// The most recent connection to each node.
@@ -88,6 +90,7 @@ impl TcpTransport {
         Self {
             handshake,
             tls: None,
+            addresses: AddressBook::default(),
             inbox: Arc::default(),
             peers: Arc::default(),
             tasks,
@@ -144,7 +147,8 @@ impl TcpTransport {
         address: &str,
         request: impl AsyncFnOnce(&mut PeerSocket) -> Result<T, HandshakeError>,
     ) -> Result<T, HandshakeError> {
-        let exchange = async { request(&mut socket::connect(address, self.tls.as_ref()).await?).await };
+        let address = self.addresses.resolve(address).await?;
+        let exchange = async { request(&mut socket::connect(&address, self.tls.as_ref()).await?).await };
         let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response");
         timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| timed_out())?
     }

@@ -160,8 +160,9 @@ impl Dialer {
             sleep(CLOCK_INTERVAL).await;
             // The handshake carries the time. Errors are ignored: the next interval retries, and the open connections
             // detect their own failures.
+            let Ok(address) = self.transport.addresses.resolve(&self.address).await else { continue };
             let introduced = async {
-                let mut socket = socket::connect(&self.address, self.transport.tls.as_ref()).await?;
+                let mut socket = socket::connect(&address, self.transport.tls.as_ref()).await?;
                 self.transport.handshake.dial(&mut socket, self.node, TrafficClass::Control).await
             };
             drop(timeout(CONNECT_TIMEOUT, introduced).await);
@@ -170,8 +171,9 @@ impl Dialer {
 
     /// Opens one socket per traffic class. Fails if any of them fails.
     async fn connect(&self) -> Result<Vec<(TrafficClass, PeerSocket)>, HandshakeError> {
+        let address = &self.transport.addresses.resolve(&self.address).await?;
         let outbound = TrafficClass::ALL.map(|class| async move {
-            let mut socket = socket::connect(&self.address, self.transport.tls.as_ref()).await?;
+            let mut socket = socket::connect(address, self.transport.tls.as_ref()).await?;
             self.transport.handshake.dial(&mut socket, self.node, class).await?;
             Ok((class, socket))
         });

@@ -2,6 +2,7 @@
 
 use std::{io, time::Duration};
 
+use fanfare_dial::race;
 use fanfare_tls::MutualTls;
 use rustix::net::sockopt;
 use rustls::pki_types::ServerName;
@@ -11,6 +12,8 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::either::Either;
+
+use super::addresses::ResolvedAddress;
 
 /// The TCP user timeout, which closes a connection whose data stays unacknowledged for this long. Without it, the
 /// kernel's retransmission backoff would leave the connection unusable for minutes after a network partition heals.
@@ -38,14 +41,14 @@ pub(super) struct SocketHalves {
     pub(super) to: Box<dyn AsyncWrite + Send + Unpin>,
 }
 
-pub(super) async fn connect(address: &str, tls: Option<&PeerTls>) -> io::Result<PeerSocket> {
+pub(super) async fn connect(address: &ResolvedAddress<'_>, tls: Option<&PeerTls>) -> io::Result<PeerSocket> {
     let plain = async || {
-        let socket = TcpStream::connect(address).await?;
+        let (socket, _) = race(&address.sockets, TcpStream::connect).await?;
         prepare(&socket)?;
         io::Result::Ok(socket)
     };
     let Some(PeerTls { tls, is_strict }) = tls else { return Ok(Either::Left(plain().await?)) };
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = address.name.rsplit_once(':').map_or(address.name, |(host, _)| host);
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)?;
     let secured = TlsConnector::from(tls.client.clone()).connect(name, plain().await?).await;
     match secured {

@@ -14,6 +14,7 @@ use fanfare_partition::{
 use fanfare_raft::{GroupId, Host, HostOptions, Member, Message, MessageKind, PeerError, TrafficClass};
 use fanfare_testkit::CertificateAuthority;
 use fanfare_tls::{CertificateFiles, MutualTls, NodeCertificate};
+use futures_util::FutureExt;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, duplex},
     net::{TcpListener, TcpStream},
@@ -296,6 +297,32 @@ async fn unreachable_peer_fails_fast_and_reports_each_attempt() {
         Message { group: GroupId::Catalog, from, to, kind: MessageKind::Request, correlation: 1, body };
     let rejected = connection.send(TrafficClass::Control, message).await;
     assert!(matches!(rejected, Err(PeerError::Unreachable { .. })), "{rejected:?}");
+}
+
+#[tokio::test]
+async fn peer_is_reached_despite_a_slow_name_server() {
+    const NAME: &str = "peer.test:7071";
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
+    let serving = TaskTracker::new().spawn(transport(1, 2).serve(listener, stop.clone()));
+    let (dialer, responded) = (transport(1, 1), CancellationToken::new());
+    let response = responded.clone();
+    let look_up = move || response.clone().cancelled_owned().map(move |()| Ok(vec![address]));
+    dialer.addresses.insert(NAME, fanfare_dial::Resolver::new(look_up));
+
+    tokio::time::pause();
+    let error = dialer.request_state(2, NAME).await.unwrap_err();
+    assert!(error.to_string().contains("the DNS lookup timed out"), "{error}");
+    let mut request = std::pin::pin!(dialer.request_state(2, NAME));
+    assert!(
+        timeout(Duration::from_secs(6), &mut request).await.is_err(),
+        "the request did not wait for the lookup"
+    );
+    tokio::time::resume();
+    responded.cancel();
+    request.await.unwrap();
+    stop.cancel();
+    timeout(DEADLINE, serving).await.expect("shutdown timed out").unwrap();
 }
 
 #[tokio::test]
