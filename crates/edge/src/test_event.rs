@@ -14,14 +14,15 @@ const DATASCHEMA: &str = "https://events-schemas.twilio.com/EventStreams.TestSin
 /// # Errors
 /// If the sink does not exist or its endpoint does not accept the event.
 pub(crate) async fn send(control: &Control, tenant: Tenant, id: &str) -> Result<(), ControlError> {
-    control.test_sink(tenant, id, |test_id| event(tenant, test_id).encode_to_vec().into()).await
+    control.test_sink(tenant, id, |test_id| event(test_id).encode_to_vec().into()).await
 }
 
-fn event(tenant: Tenant, test_id: &str) -> CloudEvent {
+fn event(test_id: &str) -> CloudEvent {
     let text = |value: &str| CloudEventAttributeValue { attr: Some(Attr::CeString(value.to_owned())) };
     let attributes = [("datacontenttype", "application/json"), ("dataschema", DATASCHEMA)];
     CloudEvent {
-        id: tenant.account().to_string(),
+        // Twilio uses the account ID, but a receiver that drops duplicates would then see only the first test.
+        id: test_id.to_owned(),
         source: "Sink".to_owned(),
         spec_version: "1.0".to_owned(),
         r#type: "com.twilio.eventstreams.test-event".to_owned(),

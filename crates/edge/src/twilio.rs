@@ -73,13 +73,20 @@ impl TwilioGateway {
             let problem = format!("must be {FORM}: the JSON API is under /api/v1");
             return Err(Problem::unsupported("Content-Type", problem).into());
         }
+        let parameters = Parameters::read(parts.uri.query().unwrap_or_default(), &form);
+        // Ignoring a filter would deliver the events that it excludes.
+        if parameters.all("Filter").iter().any(|filter| !filter.is_empty()) {
+            return Err(TwilioError::invalid(
+                "Filter is not supported: remove it, and select events by their type",
+            ));
+        }
         let call = Call {
             tenant: admission.tenant()?,
             control: self.control.clone(),
             base_url: self.base_url.of(&parts)?,
             path: parts.uri.path().to_owned(),
             names: names.iter().map(|(_, name)| name.to_owned()).collect(),
-            parameters: Parameters::read(parts.uri.query().unwrap_or_default(), &form),
+            parameters,
         };
         (operation.handler)(&call).await
     }

@@ -89,9 +89,14 @@ async fn sink_is_created_fetched_renamed_listed_and_deleted() {
     let (status, renamed) = user.post(&path, &[("Description", "Another name")]).await;
     assert_eq!((status, &renamed["description"]), (StatusCode::OK, &json!("Another name")));
     assert_eq!(renamed["sink_configuration"], configuration);
-    for (query, count) in
-        [("", 1), ("?InUse=true", 0), ("?InUse=false&Status=active", 1), ("?Status=failed", 0)]
-    {
+    for (query, count) in [
+        ("", 1),
+        ("?InUse=true", 0),
+        ("?InUse=True", 0),
+        ("?InUse=False", 1),
+        ("?InUse=false&Status=active", 1),
+        ("?Status=failed", 0),
+    ] {
         let (status, page) = user.get(&format!("/v1/Sinks{query}")).await;
         assert_eq!((status, page["sinks"].as_array().unwrap().len()), (StatusCode::OK, count), "{query}");
         assert_eq!(page["meta"]["key"], "sinks");
@@ -120,7 +125,10 @@ async fn subscribed_events_are_separate_resources() {
     let one = format!("{types}/paid");
     assert_eq!(user.get(&one).await.1["subscription_sid"], subscription["sid"]);
     assert_eq!(user.send(Method::DELETE, &one, &[]).await.0, StatusCode::NO_CONTENT);
-    assert_eq!(error_codes(&user.get(&one).await), (404, 20404));
+    let missing = user.get(&one).await;
+    assert_eq!(error_codes(&missing), (404, 20404));
+    let resource = one.strip_prefix("https://node.test/v1").unwrap();
+    assert_eq!(missing.1["message"], format!("The requested resource {resource} was not found"));
     let last = user.send(Method::DELETE, &format!("{types}/sent"), &[]).await;
     assert_eq!(error_codes(&last), (400, 91103));
 
@@ -132,6 +140,66 @@ async fn subscribed_events_are_separate_resources() {
     assert_eq!(user.post(path, &[("Description", "Ours")]).await.1["description"], "Ours");
     assert_eq!(user.send(Method::DELETE, path, &[]).await.0, StatusCode::NO_CONTENT);
     assert_eq!(error_codes(&user.get(path).await), (404, 91102));
+}
+
+#[tokio::test]
+async fn sink_configuration_has_twilios_fields_and_treats_null_as_absent() {
+    let node = Node::new().await;
+    let user = User::of(&node, &node.caller("acme").await);
+    let (arn, role) = ("arn:aws:kinesis:us-east-1:123456789012:stream/a", "arn:aws:iam::123456789012:role/a");
+    for (kind, given, shown) in [
+        (
+            "webhook",
+            json!({ "destination": "https://example.com/", "method": null, "batch_events": null }),
+            json!({ "destination": "https://example.com/", "method": "post", "batch_events": false }),
+        ),
+        (
+            "kinesis",
+            json!({ "arn": arn, "role_arn": role, "external_id": "secret" }),
+            json!({ "arn": arn, "role_arn": role, "external_id": "***" }),
+        ),
+    ] {
+        let form = [("Description", "x"), ("SinkType", kind), ("SinkConfiguration", &given.to_string())];
+        assert_eq!(user.post("/v1/Sinks", &form).await.1["sink_configuration"], shown);
+    }
+}
+
+#[tokio::test]
+async fn schema_version_is_an_integer_and_changes_only_on_request() {
+    let node = Node::new().await;
+    let caller = node.caller("acme").await;
+    node.catalog.create_schema(caller.tenant, "Own", "", "{}").await.unwrap();
+    node.event_type(&caller, "own", Some("Own"), EventTypeStatus::Available).await;
+    node.event_type(&caller, "bare", None, EventTypeStatus::Available).await;
+    let user = User::of(&node, &caller);
+    let sink = user.sink().await;
+    let types = [r#"{"type": "own"}"#, r#"{"type": "bare", "schema_version": 0}"#];
+    let form = [("Description", "x"), ("SinkSid", &sink), ("Types", types[0]), ("Types", types[1])];
+    let subscription = user.post("/v1/Subscriptions", &form).await.1;
+    let types = subscription["links"]["subscribed_events"].as_str().unwrap();
+    assert_eq!(user.get(&format!("{types}/bare")).await.1["schema_version"], 0);
+
+    let version = r#"{"document": {"description": "The second version"}}"#.to_owned();
+    let added =
+        node.http(&caller.key, "POST /api/v1/schemas/Own/versions", &[http_client::JSON], version).await;
+    assert_eq!(added.status, 200);
+    for (form, pinned) in [(&[][..], 1), (&[("SchemaVersion", "0")], 1), (&[("SchemaVersion", "2")], 2)] {
+        assert_eq!(user.post(&format!("{types}/own"), form).await.1["schema_version"], pinned, "{form:?}");
+    }
+}
+
+#[tokio::test]
+async fn each_test_event_has_its_own_id() {
+    let node = Node::new().await;
+    let user = User::of(&node, &node.caller("acme").await);
+    let test = format!("/v1/Sinks/{}/Test", user.sink().await);
+    let receiver = node.network.sink("https://example.com/hook");
+    for _ in 0..2 {
+        assert_eq!(user.post(&test, &[]).await.0, StatusCode::CREATED);
+    }
+    let events = receiver.delivered();
+    let id = |index: usize| fanfare_model::Event::parse(&events[index].bytes).unwrap().id;
+    assert_ne!(id(0), id(1));
 }
 
 #[tokio::test]
@@ -244,7 +312,7 @@ async fn invalid_requests_explain_the_error_and_change_nothing() {
         ("", EXAMPLE, "webhook", 20001),
         ("x", "", "webhook", 91000),
         ("x", r#"["https://example.com", "POST", true]"#, "webhook", 91000),
-        ("x", r#"{"destination": "https://example.com", "batch_events": null}"#, "webhook", 91000),
+        ("x", r#"{"destination": "https://example.com", "batch_event": true}"#, "webhook", 91000),
         ("x", EXAMPLE, "email", 91000),
         ("x", EXAMPLE, "kinesis", 91000),
         ("x", "no JSON", "webhook", 91000),
@@ -259,6 +327,7 @@ async fn invalid_requests_explain_the_error_and_change_nothing() {
     let subscriptions = [
         (sink.as_str(), "", 91103),
         (&sink, r#"[{"type": "paid"}]"#, 20001),
+        (&sink, r#"{"type": "paid", "filter": "total > 1"}"#, 20001),
         (&sink, r#"{"type": "never"}"#, 91104),
         (&sink, r#"{"type": "old"}"#, 91101),
         ("DG1", r#"{"type": "paid"}"#, 91006),
@@ -268,6 +337,9 @@ async fn invalid_requests_explain_the_error_and_change_nothing() {
         assert_eq!(error_codes(&user.post("/v1/Subscriptions", &form).await), (400, code), "{sink} {types}");
     }
     assert_eq!(error_codes(&user.post("/v1/Subscriptions", &[("Description", "")]).await), (400, 91101));
+    let filtered =
+        [("Description", "x"), ("SinkSid", &sink), ("Types", r#"{"type": "paid"}"#), ("Filter", "x")];
+    assert_eq!(error_codes(&user.post("/v1/Subscriptions", &filtered).await), (400, 20001));
     assert_eq!(error_codes(&user.get("/v1/Sinks/x").await), (400, 91006));
     assert_eq!(error_codes(&user.get("/v1/Nothing").await), (404, 20404));
     assert_eq!(error_codes(&user.send(Method::PUT, "/v1/Sinks", &[]).await), (405, 20004));

@@ -64,10 +64,11 @@ impl Parameters {
         self.get(name).filter(|value| !value.is_empty()).ok_or_else(|| TwilioError::missing(name))
     }
 
-    /// Parses the parameter, if it is present.
+    /// Parses a number or a Boolean, if it is present. Case is ignored, because older Python libraries send `True`.
     pub(super) fn parsed<T: FromStr>(&self, name: &str) -> Result<Option<T>, TwilioError> {
         let Some(value) = self.get(name) else { return Ok(None) };
         value
+            .to_ascii_lowercase()
             .parse()
             .map(Some)
             .map_err(|_| TwilioError::invalid(format!("{name}: {value:?} is not a valid value")))

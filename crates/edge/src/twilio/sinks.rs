@@ -20,16 +20,19 @@ use crate::test_event;
 const NOT_CREATED: u32 = 91000;
 const SID_MALFORMED: u32 = 91006;
 
+/// Replaces a secret in a response.
+const MASK: &str = "***";
+
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct WebhookConfiguration {
     destination: String,
-    #[serde(default = "post")]
-    method: String,
-    #[serde(default)]
-    batch_events: bool,
+    method: Option<String>,
+    batch_events: Option<bool>,
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct KinesisConfiguration {
     arn: String,
     role_arn: String,
@@ -37,12 +40,9 @@ struct KinesisConfiguration {
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct SegmentConfiguration {
     write_key: String,
-}
-
-fn post() -> String {
-    "POST".to_owned()
 }
 
 pub(super) async fn list(call: &Call) -> Result<TwilioResponse, TwilioError> {
@@ -137,7 +137,7 @@ fn kind(name: &str, configuration: &str) -> Result<Kind, TwilioError> {
     match name {
         "webhook" => {
             let given: WebhookConfiguration = serde_json::from_str(configuration).map_err(unreadable)?;
-            let method = match given.method.to_ascii_uppercase().as_str() {
+            let method = match given.method.as_deref().unwrap_or("POST").to_ascii_uppercase().as_str() {
                 "POST" => WebhookMethod::Post,
                 "GET" => WebhookMethod::Get,
                 other => {
@@ -147,7 +147,7 @@ fn kind(name: &str, configuration: &str) -> Result<Kind, TwilioError> {
             Ok(Kind::Webhook(WebhookSink {
                 destination: given.destination,
                 method: method.into(),
-                batch_events: given.batch_events,
+                batch_events: given.batch_events.unwrap_or(false),
                 sign_as_account: true,
                 ..WebhookSink::default()
             }))
@@ -178,9 +178,10 @@ fn document(call: &Call, sink: &Sink) -> Value {
             json!({ "destination": webhook.destination, "method": method, "batch_events": webhook.batch_events })
         }
         Some(Kind::Kinesis(kinesis)) => {
-            json!({ "arn": kinesis.arn, "role_arn": Some(kinesis.role_arn).filter(|arn| !arn.is_empty()) })
+            let role = Some(kinesis.role_arn).filter(|arn| !arn.is_empty());
+            json!({ "arn": kinesis.arn, "role_arn": role, "external_id": role.is_some().then_some(MASK) })
         }
-        Some(Kind::Segment(_)) => json!({ "write_key": "***" }),
+        Some(Kind::Segment(_)) => json!({ "write_key": MASK }),
         // Twilio's API defines no other kinds.
         _ => json!({}),
     };

@@ -27,7 +27,7 @@ pub(super) async fn list(call: &Call) -> Result<TwilioResponse, TwilioError> {
 
 pub(super) async fn create(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let event_type = call.parameters.required("Type")?;
-    let version = version(call.parameters.parsed("SchemaVersion")?);
+    let version = version(call.parameters.parsed("SchemaVersion")?).unwrap_or(SelectorVersion::Latest);
     if stored(call)?.types.iter().any(|chosen| chosen.event_type == event_type) {
         let message = format!("The subscription already includes the event type {event_type}");
         return Err(TwilioError::new(StatusCode::BAD_REQUEST, TYPE_TWICE, message));
@@ -41,10 +41,13 @@ pub(super) async fn fetch(call: &Call) -> Result<TwilioResponse, TwilioError> {
     Ok(TwilioResponse::found(&chosen(call, &*stored(call)?, call.name(1))?))
 }
 
+/// Pins another schema version. Without `SchemaVersion`, nothing changes.
 pub(super) async fn update(call: &Call) -> Result<TwilioResponse, TwilioError> {
     let event_type = call.name(1);
-    chosen(call, &*stored(call)?, event_type)?;
-    let version = version(call.parameters.parsed("SchemaVersion")?);
+    let current = chosen(call, &*stored(call)?, event_type)?;
+    let Some(version) = version(call.parameters.parsed("SchemaVersion")?) else {
+        return Ok(TwilioResponse::found(&current));
+    };
     let changed = change(call, event_type, Some(version)).await?;
     Ok(TwilioResponse::found(&chosen(call, &changed, event_type)?))
 }
@@ -82,7 +85,7 @@ async fn change(
 
 fn chosen(call: &Call, subscription: &Subscription, event_type: &str) -> Result<Value, TwilioError> {
     let found = subscription.types.iter().find(|chosen| chosen.event_type == event_type);
-    let found = found.ok_or_else(|| TwilioError::not_found(&format!("{}/{event_type}", call.path)))?;
+    let found = found.ok_or_else(|| TwilioError::not_found(&call.path))?;
     Ok(document(call, subscription, found))
 }
 
@@ -92,7 +95,7 @@ fn document(call: &Call, subscription: &Subscription, chosen: &SubscribedType) -
         "account_sid": subscription.account.to_string(),
         "subscription_sid": subscription.id.to_string(),
         "type": event_type,
-        "schema_version": schema_version,
+        "schema_version": schema_version.unwrap_or(0),
         "url": call.link(&format!("Subscriptions/{}/SubscribedEvents/{}", subscription.id, segment(event_type))),
     })
 }

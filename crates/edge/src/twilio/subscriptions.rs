@@ -23,6 +23,7 @@ const SUBACCOUNTS: &str = "ReceiveEventsFromSubaccounts";
 
 /// A value of the `Types` parameter.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct ChosenType {
     #[serde(rename = "type")]
     event_type: String,
@@ -119,16 +120,16 @@ pub(super) fn types_error(error: ControlError) -> TwilioError {
     TwilioError::from(error).rename_field("subscription.selectors", "Types")
 }
 
-/// Without a version, the subscription is pinned to the current latest version.
-pub(super) fn version(schema_version: Option<u32>) -> SelectorVersion {
-    schema_version.map_or(SelectorVersion::Latest, SelectorVersion::Pinned)
+/// Returns the requested version. Twilio's API uses 0 for a missing version.
+pub(super) fn version(schema_version: Option<u32>) -> Option<SelectorVersion> {
+    schema_version.filter(|version| *version > 0).map(SelectorVersion::Pinned)
 }
 
 fn selector(chosen: &str) -> Result<Selector, TwilioError> {
     let ChosenType { event_type, schema_version } = serde_json::from_str(chosen).map_err(|error| {
         TwilioError::invalid(format!("Types: {error}; each value must be a JSON object with a type field"))
     })?;
-    Ok(Selector { event_type, version: version(schema_version) })
+    Ok(Selector { event_type, version: version(schema_version).unwrap_or(SelectorVersion::Latest) })
 }
 
 fn document(call: &Call, subscription: &Subscription) -> Value {
