@@ -84,8 +84,8 @@ impl SimulatedParts {
         let parts = NodeParts {
             host,
             view,
-            sinks: Factory::over(Arc::new(network), policy, environment),
-            compatibility_check: None,
+            sinks: Factory::over(Arc::new(network), policy, environment.clone()),
+            schemas: fanfare_control::SchemaService::in_process(environment),
             replication_runtime: Handle::current(),
             lifecycle: Lifecycle::default(),
         };
@@ -211,6 +211,5 @@ fn ingest_limits() -> IngestLimits {
         inflight_bytes_max: 1 << 20,
         stream_window_events: 256,
         stream_window_bytes: 256 << 10,
-        schema_cache_bytes: 1 << 20,
     }
 }

@@ -6,9 +6,7 @@ use fanfare_catalog::{AccountView, Catalog, ChangeError, RequestId, Tenant};
 use fanfare_cluster::Directory;
 use fanfare_delivery::Delivery;
 use fanfare_environment::Environment;
-use fanfare_fairness::FairLimiter;
-use fanfare_json_schema::{IncompatibleVersions, check_compatibility};
-use fanfare_model::{AccountId, Compatibility};
+use fanfare_json_schema::SchemaService;
 use fanfare_query::Queries;
 use fanfare_sinks::Factory;
 
@@ -18,12 +16,6 @@ use crate::{
     etag::Resource,
 };
 
-/// The maximum number of concurrent schema compatibility checks. Each account is limited to one.
-const COMPARISONS_MAX: usize = 2;
-
-/// A blocking function equivalent to [`check_compatibility`].
-pub type CompatibilityCheck = fn(Compatibility, &str, &str) -> Result<(), IncompatibleVersions>;
-
 /// The entry point for all management operations. Cheap to clone.
 #[derive(Clone)]
 pub struct Control {
@@ -31,21 +23,19 @@ pub struct Control {
     pub(crate) delivery: Delivery,
     pub(crate) sinks: Factory,
     pub(crate) environment: Environment,
-    pub(crate) compatibility_check: CompatibilityCheck,
-    pub(crate) comparisons: FairLimiter<AccountId>,
+    pub(crate) schemas: SchemaService,
 }
 
 impl Control {
     #[must_use]
-    pub fn new(catalog: Catalog, delivery: Delivery, sinks: Factory, environment: Environment) -> Self {
-        let comparisons = FairLimiter::new(COMPARISONS_MAX, 1);
-        Self { catalog, delivery, sinks, environment, compatibility_check: check_compatibility, comparisons }
-    }
-
-    /// Replaces the default in-process schema compatibility check.
-    #[must_use]
-    pub fn comparing_by(self, compatibility_check: CompatibilityCheck) -> Self {
-        Self { compatibility_check, ..self }
+    pub fn new(
+        catalog: Catalog,
+        delivery: Delivery,
+        sinks: Factory,
+        schemas: SchemaService,
+        environment: Environment,
+    ) -> Self {
+        Self { catalog, delivery, sinks, environment, schemas }
     }
 
     /// Returns an authenticator for the keys of all accounts.

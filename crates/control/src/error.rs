@@ -2,7 +2,7 @@
 
 use fanfare_catalog::{ChangeError, ObjectKind, Role};
 use fanfare_cluster::RouteError;
-use fanfare_json_schema::{IncompatibleVersions, SchemaError};
+use fanfare_json_schema::{Busy, IncompatibleVersions, SchemaError};
 use fanfare_model::{RedriveId, SubscriptionId};
 use fanfare_partition::ReadError;
 use fanfare_sinks::{ConfigError, Failure};
@@ -31,6 +31,8 @@ pub enum ControlError {
     /// The document is not a valid, supported schema.
     #[error(transparent)]
     Document(#[from] SchemaError),
+    #[error("the schema cannot be checked right now: {0}; retry after the suggested delay")]
+    SchemaBusy(#[from] Busy),
     #[error("schema {id}: {why}")]
     Incompatible { id: String, why: IncompatibleVersions },
     /// The sink configuration is invalid. The field path is relative to the sink.

@@ -35,7 +35,7 @@ pub use fanfare_cluster::{
     PartitionStatus, ReplicaState, ReplicaStatus, RouteError,
 };
 pub use fanfare_delivery::{DeadLetter, DeadLetterFilter};
-pub use fanfare_json_schema::{SchemaError, dataschema_uri};
+pub use fanfare_json_schema::{SchemaError, SchemaService, dataschema_uri};
 pub use fanfare_model::Compatibility;
 pub use fanfare_partition::{ReadError, Redrive, RedriveKind, RedriveState, Withdrawals};
 pub use fanfare_query::{DeadLetterOrder, EventStatus, State as DeliveryState, SubscriptionStats};
@@ -48,7 +48,7 @@ pub use self::{
     activity::{ActivityRequest, RouteFilter},
     api_keys::{ApiKeySettings, CreatedApiKey},
     authenticator::Authenticator,
-    control::{CompatibilityCheck, Control},
+    control::Control,
     dead_letters::{DeadLetterFilterSettings, DeadLetterSettings},
     error::{ControlError, FieldViolation, Unreadable},
     etag::Resource,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use fanfare_catalog::{ChangeError, ObjectKind, Schema, SchemaSettings, SchemaVersion, Tenant};
-use fanfare_json_schema::SchemaError;
+use fanfare_json_schema::{DOCUMENT_BYTES_MAX, SchemaError};
 use fanfare_model::{SubscribedType, SubscriptionId};
 
 use crate::{
@@ -36,7 +36,7 @@ impl Control {
     /// # Errors
     /// Fails if the document is not a supported schema, or the catalog rejects the change.
     pub async fn create_schema(&self, tenant: Tenant, new: NewSchema) -> Result<Arc<Schema>, ControlError> {
-        self.check_document(&new.document).await?;
+        self.check_document(tenant, &new.document).await?;
         Ok(self.catalog.create_schema(tenant, &new.id, new.settings, &new.document).await?)
     }
 
@@ -49,7 +49,7 @@ impl Control {
         id: &str,
         document: &str,
     ) -> Result<VersionedSchema, ControlError> {
-        self.check_document(document).await?;
+        self.check_document(tenant, document).await?;
         let mut rounds = UpdateRounds::new("");
         loop {
             let stored = self.writable_schema(tenant, id)?;
@@ -158,25 +158,21 @@ impl Control {
         let Some(latest) = schema.versions.last().map(|latest| latest.document.clone()) else {
             return Ok(());
         };
-        let (compatibility, document) = (schema.compatibility, document.to_owned());
-        let (check, turn) = (self.compatibility_check, self.comparisons.acquire(tenant.account()).await);
-        // Hold the permit until the check finishes, even if the caller disconnects.
-        let (checked, _) =
-            self.environment.run_blocking(move || (check(compatibility, &latest, &document), turn)).await;
+        let checked = self.schemas.compare(tenant.account(), schema.compatibility, latest, document).await?;
         checked.map_err(|why| ControlError::Incompatible { id: schema.id.clone(), why })
     }
 
-    /// Checks that the document is a supported schema. Compilation is slow, so it runs on a blocking thread.
-    async fn check_document(&self, document: &str) -> Result<(), ControlError> {
+    /// Checks that the document is a supported schema.
+    async fn check_document(&self, tenant: Tenant, document: &str) -> Result<(), ControlError> {
         if document.is_empty() {
             return Err(FieldViolation::required("document").into());
         }
-        if document.len() > fanfare_json_schema::DOCUMENT_BYTES_MAX {
-            let (size_bytes, limit_bytes) = (document.len(), fanfare_json_schema::DOCUMENT_BYTES_MAX);
+        let limit_bytes = usize::try_from(self.catalog.schema_bytes_max()).unwrap_or(usize::MAX);
+        let (size_bytes, limit_bytes) = (document.len(), limit_bytes.min(DOCUMENT_BYTES_MAX));
+        if size_bytes > limit_bytes {
             return Err(SchemaError::TooLarge { size_bytes, limit_bytes }.into());
         }
-        let document = document.to_owned();
-        Ok(self.environment.run_blocking(move || fanfare_json_schema::compile(&document).map(drop)).await?)
+        Ok(self.schemas.check(tenant.account(), document).await??)
     }
 
     /// Returns up to 10,000 subscriptions that select an event type validated by the schema. For a system schema, this

@@ -6,7 +6,7 @@ use std::{
 };
 
 use fanfare_catalog::Catalog;
-use fanfare_json_schema::SchemaCache;
+use fanfare_json_schema::SchemaService;
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -20,7 +20,7 @@ pub(crate) struct DeliveryContext {
     pub(crate) dead_letters: DeadLetterStream,
     pub(crate) sinks: SinkPool,
     pub(crate) limits: SharedLimits,
-    pub(crate) schemas: Arc<SchemaCache>,
+    pub(crate) schemas: SchemaService,
     /// Wakes the leaders of the dead-letter partitions.
     pub(crate) redrive_started: Notify,
     pub(crate) options: Arc<DeliveryOptions>,

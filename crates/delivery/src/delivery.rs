@@ -10,7 +10,7 @@ use fanfare_activity::Recorder;
 use fanfare_catalog::Catalog;
 use fanfare_cluster::{Directory, RouteError};
 use fanfare_environment::Environment;
-use fanfare_json_schema::SchemaCache;
+use fanfare_json_schema::SchemaService;
 use fanfare_model::{AccountId, PartitionId, RedriveId, SinkId, Stream, Subscription, SubscriptionId};
 use fanfare_partition::{Partition, Redrive, StartRedrive};
 use fanfare_sinks::Factory;
@@ -35,9 +35,6 @@ use crate::{
     sink_pool::SinkPool,
 };
 
-/// The memory limit for the cache of compiled pinned schemas.
-const SCHEMA_BYTES_MAX: usize = 64 << 20;
-
 /// Everything that deliveries depend on.
 #[derive(Clone)]
 pub struct DeliveryParts {
@@ -45,6 +42,8 @@ pub struct DeliveryParts {
     /// Locates the `events` and `dead-letters` partitions.
     pub directory: Directory,
     pub sinks: Factory,
+    /// Validates events against pinned schema versions.
+    pub schemas: SchemaService,
     /// Records entries in the attempt and error logs.
     pub recorder: Recorder,
     /// Provides the clock and the jitter seed.
@@ -93,7 +92,7 @@ impl Delivery {
         options: DeliveryOptions,
         intervals: Intervals,
     ) -> Self {
-        let DeliveryParts { catalog, directory, sinks, recorder, environment } = parts;
+        let DeliveryParts { catalog, directory, sinks, schemas, recorder, environment } = parts;
         let (options, seed) = (Arc::new(options), environment.random().next_u64());
         let leases = LeaseHolder::new(seed);
         let admission = SinkAdmission { catalog: catalog.clone(), directory: directory.clone(), leases };
@@ -106,7 +105,7 @@ impl Delivery {
                 memory: MemoryBudget::new(&options),
                 sinks: admission,
             },
-            schemas: Arc::new(SchemaCache::new(SCHEMA_BYTES_MAX)),
+            schemas,
             redrive_started: Notify::new(),
             options,
             intervals,

@@ -12,7 +12,6 @@ mod schema_pin;
 use std::sync::Arc;
 
 use fanfare_catalog::AccountView;
-use fanfare_json_schema::SchemaCache;
 use fanfare_model::Subscription;
 
 pub use self::{
@@ -21,7 +20,11 @@ pub use self::{
     record::FilterRecordError,
     schema_pin::SchemaPin,
 };
-pub(crate) use self::{history::FilterHistory, record::FilterRecord};
+pub(crate) use self::{
+    history::FilterHistory,
+    record::FilterRecord,
+    schema_pin::{PinnedEvent, check_pins},
+};
 
 /// A compiled filter.
 #[derive(Clone, Debug, Default)]
@@ -79,15 +82,10 @@ impl Filter {
     }
 
     /// Compiles `record`, looking up its pinned schema versions in `account`. Pins of unknown versions are ignored.
-    pub(crate) fn new(
-        record: &FilterRecord,
-        subscription: &Subscription,
-        account: &AccountView,
-        cache: &Arc<SchemaCache>,
-    ) -> Self {
+    pub(crate) fn new(record: &FilterRecord, subscription: &Subscription, account: &AccountView) -> Self {
         Self::from_record(record, |event_type, version| {
             let (schema_id, document) = pinned_document(account, event_type, version)?;
-            let mut pin = SchemaPin::new(schema_id, version, document.clone(), cache.clone());
+            let mut pin = SchemaPin::new(schema_id, version, document.clone());
             // Before its last update, the type may have had no schema, so its events could carry any `dataschema`.
             let changed = account.event_type(event_type)?.updated;
             pin.validated_after = (!subscription.includes_subaccounts).then_some(changed);

@@ -67,7 +67,6 @@ const LIMITS: IngestLimits = IngestLimits {
     inflight_bytes_max: 1 << 20,
     stream_window_events: 1000,
     stream_window_bytes: 1 << 20,
-    schema_cache_bytes: 1 << 20,
 };
 
 const READ_LIMITS: ReadLimits = ReadLimits { reads_max: 6, account_reads_max: 3 };
@@ -206,11 +205,13 @@ impl Node {
             };
             tasks.spawn(writer.run(stop.clone()));
         }
+        let schemas = fanfare_control::SchemaService::in_process(environment.clone());
         let delivery = Delivery::start(
             DeliveryParts {
                 catalog: catalog.clone(),
                 directory: directory.clone(),
                 sinks: sinks.clone(),
+                schemas: schemas.clone(),
                 recorder,
                 environment: environment.clone(),
             },
@@ -219,7 +220,7 @@ impl Node {
         let parts = IngestParts {
             catalog: catalog.clone(),
             directory: directory.clone(),
-            environment: environment.clone(),
+            schemas: schemas.clone(),
             tasks: tasks.clone(),
             stop: stop.clone(),
         };
@@ -228,7 +229,7 @@ impl Node {
         let services = Services {
             ingest: ingest.clone(),
             reader: EventReader::new(parts, READ_LIMITS),
-            control: Control::new(catalog.clone(), delivery, sinks, environment),
+            control: Control::new(catalog.clone(), delivery, sinks, schemas, environment),
             cluster: ClusterControl {
                 catalog: catalog.clone(),
                 directory: directory.clone(),

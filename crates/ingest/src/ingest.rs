@@ -7,8 +7,7 @@ use std::{
 
 use fanfare_catalog::{AccountView, Catalog, Tenant};
 use fanfare_cluster::Directory;
-use fanfare_environment::Environment;
-use fanfare_json_schema::{CompiledSchema, SchemaCache};
+use fanfare_json_schema::SchemaService;
 use fanfare_model::PartitionId;
 use fanfare_partition::Role;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -20,13 +19,11 @@ use crate::{
     order::StreamOrder,
     outcome::{BatchOutcome, PublishOutcome},
     rejection::Rejection,
-    validation::{Checked, SchemaRef, Validation},
+    validation::Validation,
 };
 
 /// How long a publish waits for its commit before the outcome is reported as unknown.
 const COMMIT_WAIT_MAX: Duration = Duration::from_secs(30);
-/// The number of bytes to validate before yielding to other tasks.
-const VALIDATED_BYTES_PER_TURN: usize = 128 << 10;
 
 /// The per-node limits on publishing.
 #[derive(Clone, Copy, Debug)]
@@ -41,8 +38,6 @@ pub struct IngestLimits {
     pub stream_window_events: u32,
     /// The maximum number of unacknowledged bytes per stream.
     pub stream_window_bytes: u32,
-    /// The capacity of the compiled schema cache, measured by the size of the schema documents.
-    pub schema_cache_bytes: usize,
 }
 
 /// The dependencies of [`Ingest`] and [`EventReader`](crate::EventReader).
@@ -50,7 +45,7 @@ pub struct IngestLimits {
 pub struct IngestParts {
     pub catalog: Catalog,
     pub directory: Directory,
-    pub environment: Environment,
+    pub schemas: SchemaService,
     /// Tracks the tasks that serve open streams.
     pub tasks: TaskTracker,
     /// Closes open streams when cancelled. Batches that were already appended still get a response.
@@ -67,7 +62,6 @@ struct Shared {
     parts: IngestParts,
     limits: IngestLimits,
     admission: Admission,
-    schemas: SchemaCache,
     metrics: PublishMetrics,
 }
 
@@ -75,9 +69,8 @@ impl Ingest {
     #[must_use]
     pub fn new(parts: IngestParts, limits: IngestLimits) -> Self {
         let admission = Admission::new(limits.inflight_bytes_max);
-        let schemas = SchemaCache::new(limits.schema_cache_bytes);
         let metrics = PublishMetrics::default();
-        Self { shared: Arc::new(Shared { parts, limits, admission, schemas, metrics }) }
+        Self { shared: Arc::new(Shared { parts, limits, admission, metrics }) }
     }
 
     /// Publishes `events`, each an encoded `io.cloudevents.v1.CloudEvent`, and waits until all are committed or
@@ -167,8 +160,8 @@ impl Ingest {
     ) {
         let (view, newer) = (batch.view().clone(), OnceLock::new());
         let mut validation = Validation::new(&view, self.limits().event_bytes_max);
-        let mut last_schema = None;
-        let mut validated_bytes = 0;
+        let mut checked_events = Vec::with_capacity(events.size_hint().0);
+        let mut with_schema = Vec::new();
         for event in events {
             let mut checked = validation.check(event);
             if checked.as_ref().is_err_and(Rejection::depends_on_catalog) && newer.get().is_none() {
@@ -181,6 +174,16 @@ impl Ingest {
                     Err(rejection) => checked = Err(rejection),
                 }
             }
+            if let Ok(checked) = &checked
+                && let Some(schema) = checked.schema
+            {
+                with_schema.push((schema.document(), checked.data));
+            }
+            checked_events.push((event, checked));
+        }
+        let mut data_results =
+            self.shared.parts.schemas.validate(view.account.id, &with_schema).await.into_iter();
+        for (event, checked) in checked_events {
             let checked = match checked {
                 Ok(checked) => checked,
                 Err(rejection) => {
@@ -193,17 +196,13 @@ impl Ingest {
                 }
             };
             let partition = view.account.shard.route(checked.key);
-            if let Some(schema) = checked.schema {
-                if let Err(rejection) = self.validate_data(&checked, schema, &mut last_schema).await {
-                    order.hold(rejection.is_retryable().then_some(partition));
-                    batch.reject(rejection);
-                    continue;
-                }
-                validated_bytes += event.len();
-                if validated_bytes > VALIDATED_BYTES_PER_TURN {
-                    validated_bytes = 0;
-                    tokio::task::yield_now().await;
-                }
+            if let Some(schema) = checked.schema
+                && let Err(error) = data_results.next().expect("every event with a schema has a result")
+            {
+                let rejection = Rejection::of_validation(&schema.schema.id, schema.version, error);
+                order.hold(rejection.is_retryable().then_some(partition));
+                batch.reject(rejection);
+                continue;
             }
             match order.is_held(partition) {
                 true => batch.reject(Rejection::Behind),
@@ -227,40 +226,5 @@ impl Ingest {
 
     pub(crate) fn directory(&self) -> &Directory {
         &self.shared.parts.directory
-    }
-
-    /// Validates the event's data. `last` caches the previous event's schema, which is usually the same.
-    async fn validate_data<'view>(
-        &self,
-        checked: &Checked<'_, 'view>,
-        schema: SchemaRef<'view>,
-        last: &mut Option<(&'view Arc<str>, Arc<CompiledSchema>)>,
-    ) -> Result<(), Rejection> {
-        let document = schema.document();
-        let compiled = match last {
-            Some((last, compiled)) if Arc::ptr_eq(last, document) => compiled,
-            _ => &mut last.insert((document, self.compiled(schema).await?)).1,
-        };
-        compiled.validate(checked.data).map_err(|problem| Rejection::Data {
-            schema_id: schema.schema.id.clone(),
-            version: schema.version,
-            problem,
-        })
-    }
-
-    /// Returns a compiled schema from the cache, or compiles it on a blocking thread.
-    async fn compiled(&self, schema: SchemaRef<'_>) -> Result<Arc<CompiledSchema>, Rejection> {
-        let document = schema.document();
-        if let Some(compiled) = self.shared.schemas.cached(document) {
-            return Ok(compiled);
-        }
-        let (shared, document) = (self.shared.clone(), document.clone());
-        let compiled =
-            self.shared.parts.environment.run_blocking(move || shared.schemas.compiled(&document)).await;
-        compiled.map_err(|problem| Rejection::Schema {
-            schema_id: schema.schema.id.clone(),
-            version: schema.version,
-            problem,
-        })
     }
 }

@@ -1,6 +1,6 @@
 //! Publish errors. Each one indicates whether the producer should fix the event, retry or stop.
 
-use fanfare_json_schema::{DataError, SchemaError};
+use fanfare_json_schema::{Busy, DataError, SchemaError, ValidationError};
 use fanfare_model::Offset;
 use fanfare_partition::AppendError;
 
@@ -23,6 +23,10 @@ pub enum Rejection {
     Data { schema_id: String, version: u32, problem: DataError },
     #[error("schema {schema_id} version {version} cannot be used: {problem}; register a new version")]
     Schema { schema_id: String, version: u32, problem: SchemaError },
+    #[error(
+        "schema {schema_id} version {version} cannot be used right now: {busy}; retry after the suggested delay"
+    )]
+    SchemaBusy { schema_id: String, version: u32, busy: Busy },
     #[error(
         "another event with this source and id was committed at partition {partition} offset {offset}: \
          give each event a unique id"
@@ -59,7 +63,9 @@ impl Rejection {
             Self::Data { .. } => "schema_violation",
             Self::Schema { .. } => "schema_unusable",
             Self::Conflict { .. } => Self::CONFLICT,
-            Self::Overloaded | Self::Append(AppendError::Overloaded { .. }) => "overloaded",
+            Self::Overloaded | Self::SchemaBusy { .. } | Self::Append(AppendError::Overloaded { .. }) => {
+                "overloaded"
+            }
             Self::Behind | Self::Append(AppendError::EarlierFailed { .. }) => "behind",
             Self::Draining | Self::Append(AppendError::Stopped { .. }) => "stopping",
             Self::CatalogBehind | Self::Append(AppendError::NotLeader { .. }) => "no_leader",
@@ -76,6 +82,16 @@ impl Rejection {
         Self::Invalid { field: field.into(), problem: problem.into() }
     }
 
+    /// Converts the result of validating an event's data against a schema version.
+    pub(crate) fn of_validation(schema_id: &str, version: u32, error: ValidationError) -> Self {
+        let schema_id = schema_id.to_owned();
+        match error {
+            ValidationError::Data(problem) => Self::Data { schema_id, version, problem },
+            ValidationError::Schema(problem) => Self::Schema { schema_id, version, problem },
+            ValidationError::Busy(busy) => Self::SchemaBusy { schema_id, version, busy },
+        }
+    }
+
     /// Returns whether a newer catalog view might accept the event.
     pub(crate) fn depends_on_catalog(&self) -> bool {
         matches!(self, Self::TypeUnknown { .. } | Self::TypeDiscontinued { .. } | Self::Dataschema { .. })
@@ -85,7 +101,11 @@ impl Rejection {
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Overloaded | Self::Behind | Self::Draining | Self::CatalogBehind => true,
+            Self::Overloaded
+            | Self::SchemaBusy { .. }
+            | Self::Behind
+            | Self::Draining
+            | Self::CatalogBehind => true,
             Self::Append(error) => error.is_retryable(),
             Self::Invalid { .. }
             | Self::TooLarge { .. }

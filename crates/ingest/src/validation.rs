@@ -1,6 +1,6 @@
 //! Validates events against their account's catalog in a single pass, without allocating for valid events.
 //!
-//! The caller validates the event data, because compiling a schema is asynchronous.
+//! The caller validates the event data, because that is asynchronous and done for a whole batch.
 
 use std::sync::Arc;
 

@@ -11,7 +11,7 @@ use jsonschema::canonical::{self, CanonicalSchema, Containment, Satisfiability};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{parse, written};
+use crate::{asserts_format, parse, written};
 
 /// Maximum length of the schema that describes the incompatible data.
 const WITNESS_CHARS_MAX: usize = 400;
@@ -33,8 +33,7 @@ pub enum RejectingVersion {
 
 impl IncompatibleVersions {
     /// Returns the error for two versions whose comparison under `rule` did not finish.
-    #[must_use]
-    pub fn undecided(rule: Compatibility) -> Self {
+    pub(crate) fn undecided(rule: Compatibility) -> Self {
         let rejecting =
             if rule == Compatibility::Forward { RejectingVersion::Latest } else { RejectingVersion::New };
         Self { rejecting, data: None }
@@ -43,11 +42,15 @@ impl IncompatibleVersions {
 
 /// Checks that the schema document `new` is compatible with `old` under `rule`.
 ///
-/// The check has no time or stack limit, so a node runs it in a child process.
+/// The check has no time or stack limit, so it must run in the sandbox.
 ///
 /// # Errors
 /// If one version rejects data that the other allows, or if that cannot be ruled out.
-pub fn check_compatibility(rule: Compatibility, old: &str, new: &str) -> Result<(), IncompatibleVersions> {
+pub(crate) fn check_compatibility(
+    rule: Compatibility,
+    old: &str,
+    new: &str,
+) -> Result<(), IncompatibleVersions> {
     let (backward, forward) = match rule {
         Compatibility::Backward => (true, false),
         Compatibility::Forward => (false, true),
@@ -94,6 +97,11 @@ enum RejectedData {
 /// Returns the data that schema `of` describes and schema `by` rejects.
 fn rejected_data(by: &str, of: &str) -> RejectedData {
     let (Ok(by), Ok(of)) = (parse(by), parse(of)) else { return RejectedData::Unknown };
+    // The algebra needs one setting for both operands. Assuming formats that the writer does not assert is unsound.
+    if asserts_format(&by) && !asserts_format(&of) {
+        return RejectedData::Unknown;
+    }
+    let canonical = |schema: &Value| canonical(schema, asserts_format(&by));
     let Some(reader) = canonical(&by) else { return RejectedData::Unknown };
     // Check equality first, because the algebra cannot compare a recursive schema with its closed form.
     if canonical(&of).is_some_and(|open| open == reader) {
@@ -111,8 +119,8 @@ fn rejected_data(by: &str, of: &str) -> RejectedData {
     }
 }
 
-fn canonical(schema: &Value) -> Option<CanonicalSchema> {
-    canonical::options().offline().should_validate_formats(true).canonicalize(schema).ok()
+fn canonical(schema: &Value, asserts_format: bool) -> Option<CanonicalSchema> {
+    canonical::options().offline().should_validate_formats(asserts_format).canonicalize(schema).ok()
 }
 
 /// Formats a schema as one line of bounded length.

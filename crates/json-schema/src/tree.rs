@@ -6,19 +6,41 @@
 use std::{borrow::Cow, cell::Cell, fmt};
 
 use jsonschema::{
-    JsonType,
+    JsonType, ValidationError,
     json::{Array, Json, Node, NodeIdentity, Object, cmp},
 };
 use jsonschema_value::LazyInstance;
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Number, Value};
 
-use crate::cost::DataSize;
-
 /// Maximum number of values quoted in an error.
 const EXCERPT_VALUES_MAX: usize = 64;
 /// Maximum bytes of a string quoted in an error.
 const EXCERPT_TEXT_BYTES_MAX: usize = 256;
+/// The value quoted in errors that were created after the limit of [`with_error_limit`] was reached.
+const PAST_ERROR_LIMIT: &str = "\0";
+
+thread_local! {
+    /// How many more errors the validator may create. The library passes no context to [`Node`] methods.
+    static ERRORS_LEFT: Cell<usize> = const { Cell::new(usize::MAX) };
+}
+
+/// Runs `collect`. Once the validator has created `errors_max` errors, all arrays and objects appear empty, which makes
+/// it finish quickly. Errors that it creates after that point may be wrong, and [`is_past_error_limit`] identifies them.
+pub(crate) fn with_error_limit<T>(errors_max: usize, collect: impl FnOnce() -> T) -> T {
+    ERRORS_LEFT.set(errors_max);
+    let errors = collect();
+    ERRORS_LEFT.set(usize::MAX);
+    errors
+}
+
+pub(crate) fn is_past_error_limit(error: &ValidationError<'_>) -> bool {
+    error.instance().as_str() == Some(PAST_ERROR_LIMIT)
+}
+
+fn visible<T>(children: &[T]) -> &[T] {
+    if ERRORS_LEFT.get() == 0 { &[] } else { children }
+}
 
 #[derive(Debug, PartialEq)]
 pub(crate) enum Tree<'a> {
@@ -49,28 +71,6 @@ impl<'a> Tree<'a> {
             .deserialize(&mut deserializer)
             .and_then(|tree| deserializer.end().map(|()| tree))
             .map_err(|error| rejection.take().unwrap_or(ParseError::NotJson(error)))
-    }
-
-    /// Measures the values and strings at each nesting level.
-    pub(crate) fn size(&self) -> DataSize {
-        let mut size = DataSize::default();
-        self.add_to(&mut size, 0, 0);
-        size
-    }
-
-    fn add_to(&self, size: &mut DataSize, level: usize, name_bytes: usize) {
-        match self {
-            Self::Null | Self::Boolean(_) | Self::Number(_) => size.add(level, name_bytes, 0),
-            Self::Text(text) => size.add(level, name_bytes + text.len(), 0),
-            Self::Array(items) => {
-                size.add(level, name_bytes, items.len());
-                items.iter().for_each(|item| item.add_to(size, level + 1, 0));
-            }
-            Self::Object(members) => {
-                size.add(level, name_bytes, members.len());
-                members.iter().for_each(|(name, member)| member.add_to(size, level + 1, name.len()));
-            }
-        }
     }
 
     fn value(&self) -> Value {
@@ -265,14 +265,14 @@ impl<'a> Node<'a, Borrowed> for &'a Tree<'a> {
 
     fn as_object(&self) -> Option<Self::Object> {
         match self {
-            Tree::Object(members) => Some(members),
+            Tree::Object(members) => Some(visible(members)),
             _ => None,
         }
     }
 
     fn as_array(&self) -> Option<&'a [Tree<'a>]> {
         match self {
-            Tree::Array(items) => Some(items),
+            Tree::Array(items) => Some(visible(items)),
             _ => None,
         }
     }
@@ -329,10 +329,17 @@ impl<'a> Node<'a, Borrowed> for &'a Tree<'a> {
     fn equals_value(&self, expected: &Value) -> bool {
         match self {
             Tree::Text(text) => expected.as_str() == Some(text),
-            Tree::Array(_) | Tree::Object(_) if !expected.is_array() && !expected.is_object() => false,
-            Tree::Null | Tree::Boolean(_) | Tree::Number(_) | Tree::Array(_) | Tree::Object(_) => {
-                cmp::equal(&self.value(), expected)
-            }
+            Tree::Array(items) => expected.as_array().is_some_and(|expected| {
+                items.len() == expected.len()
+                    && items.iter().zip(expected).all(|(item, expected)| item.equals_value(expected))
+            }),
+            Tree::Object(members) => expected.as_object().is_some_and(|expected| {
+                members.len() == expected.len()
+                    && members.iter().all(|(name, member)| {
+                        expected.get(name.as_ref()).is_some_and(|expected| member.equals_value(expected))
+                    })
+            }),
+            Tree::Null | Tree::Boolean(_) | Tree::Number(_) => cmp::equal(&self.value(), expected),
         }
     }
 
@@ -341,7 +348,11 @@ impl<'a> Node<'a, Borrowed> for &'a Tree<'a> {
     }
 
     fn lazy_value(&self) -> LazyInstance<'a> {
-        LazyInstance::Ready(Cow::Owned(self.excerpt(&mut { EXCERPT_VALUES_MAX })))
+        let quoted = match ERRORS_LEFT.replace(ERRORS_LEFT.get().saturating_sub(1)) {
+            0 => PAST_ERROR_LIMIT.into(),
+            _ => self.excerpt(&mut { EXCERPT_VALUES_MAX }),
+        };
+        LazyInstance::Ready(Cow::Owned(quoted))
     }
 
     fn identity(&self) -> Option<NodeIdentity> {

@@ -49,7 +49,7 @@ impl Node {
     /// # Errors
     /// Fails if the catalog or a partition cannot be opened, or if fewer partitions are configured than exist.
     pub async fn start(parts: NodeParts, options: NodeOptions) -> Result<Self, StartError> {
-        let NodeParts { host, view, sinks, compatibility_check, replication_runtime, lifecycle } = parts;
+        let NodeParts { host, view, sinks, schemas, replication_runtime, lifecycle } = parts;
         let environment = host.environment().clone();
         let replication = options.catalog.initial_members.len().max(1);
         let opening = open_catalog(&host, view, options.catalog);
@@ -80,6 +80,7 @@ impl Node {
             catalog: catalog.clone(),
             directory: directory.clone(),
             sinks: sinks.clone(),
+            schemas: schemas.clone(),
             recorder,
             environment: environment.clone(),
         };
@@ -88,14 +89,11 @@ impl Node {
         let ingest_parts = IngestParts {
             catalog: catalog.clone(),
             directory: directory.clone(),
-            environment: environment.clone(),
+            schemas: schemas.clone(),
             tasks: lifecycle.tasks.clone(),
             stop: lifecycle.stop_serving.clone(),
         };
-        let mut control = Control::new(catalog.clone(), delivery.clone(), sinks, environment);
-        if let Some(check) = compatibility_check {
-            control = control.comparing_by(check);
-        }
+        let control = Control::new(catalog.clone(), delivery.clone(), sinks, schemas, environment);
         let refreshing = control.authenticator().keep_recent();
         lifecycle.tasks.spawn(lifecycle.stop_serving.clone().run_until_cancelled_owned(refreshing));
         host.store().keep_pool_filled(POOL_QUIET).map_err(StartError::SegmentPool)?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use fanfare_activity::AttemptBudget;
 use fanfare_catalog::{CatalogOptions, ViewStorage};
 use fanfare_cluster::StreamOptions;
-use fanfare_control::CompatibilityCheck;
+use fanfare_control::SchemaService;
 use fanfare_delivery::DeliveryOptions;
 use fanfare_ingest::{IngestLimits, ReadLimits};
 use fanfare_partition::Budgets;
@@ -21,8 +21,8 @@ pub struct NodeParts {
     pub host: Host,
     pub view: ViewStorage,
     pub sinks: Factory,
-    /// Replaces the in-process schema compatibility check.
-    pub compatibility_check: Option<CompatibilityCheck>,
+    /// Uses worker processes in a real node, and runs in process in a simulated one.
+    pub schemas: SchemaService,
     /// The runtime for Raft and the partition writers. All other tasks run on the caller's runtime.
     pub replication_runtime: Handle,
     pub lifecycle: Lifecycle,

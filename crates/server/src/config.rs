@@ -10,6 +10,7 @@ mod error;
 pub(crate) mod load;
 mod optional_address;
 mod proxy;
+mod sandbox;
 mod streams;
 mod units;
 
@@ -32,6 +33,7 @@ pub(crate) use cluster::PeerTlsMode;
 use error::ConfigError;
 pub(crate) use optional_address::OptionalAddress;
 use proxy::ProxyConfig;
+pub(crate) use sandbox::SandboxConfig;
 pub(crate) use units::{ByteSize, Span};
 
 /// All settings.
@@ -43,6 +45,7 @@ pub(crate) struct Config {
     pub(crate) listen: ListenConfig,
     pub(crate) storage: StorageConfig,
     pub(crate) publish: PublishConfig,
+    pub(crate) sandbox: SandboxConfig,
     pub(crate) delivery: DeliveryConfig,
     pub(crate) sinks: SinksConfig,
     pub(crate) activity: ActivityConfig,
@@ -194,8 +197,6 @@ pub(crate) struct PublishConfig {
     pub(crate) stream_window_events: u32,
     /// The maximum number of unacknowledged bytes on a publish stream.
     pub(crate) stream_window_bytes: ByteSize,
-    /// The approximate memory for compiled schemas.
-    pub(crate) schema_cache_bytes: ByteSize,
 }
 
 impl Default for PublishConfig {
@@ -209,7 +210,6 @@ impl Default for PublishConfig {
             inflight_bytes_max: ByteSize::mib(96),
             stream_window_events: 4096,
             stream_window_bytes: ByteSize::mib(4),
-            schema_cache_bytes: ByteSize::mib(64),
         }
     }
 }
@@ -475,7 +475,6 @@ impl Config {
             inflight_bytes_max: self.publish.inflight_bytes_max.as_u32(),
             stream_window_events: self.publish.stream_window_events,
             stream_window_bytes: self.publish.stream_window_bytes.as_u32(),
-            schema_cache_bytes: self.publish.schema_cache_bytes.as_usize(),
         }
     }
 

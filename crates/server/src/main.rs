@@ -20,7 +20,7 @@ use self::{
         account::{self, AccountSubcommand},
         command_line, init, serve,
     },
-    process::{schema_comparison, stderr, terminal, version},
+    process::{sandbox, stderr, terminal, version},
 };
 
 /// Each delivery allocates dozens of times, and the memory is usually freed on a different thread.
@@ -58,15 +58,17 @@ enum Command {
     Completion {
         shell: clap_complete::Shell,
     },
-    #[command(name = schema_comparison::COMMAND, hide = true)]
-    CompareSchemas,
     #[command(flatten)]
     Client(fanfare_cli::Command),
 }
 
-#[tokio::main]
-async fn main() -> ExitCode {
+fn main() -> ExitCode {
     abort_on_panic();
+    sandbox::run_if_worker().unwrap_or_else(run_command)
+}
+
+#[tokio::main]
+async fn run_command() -> ExitCode {
     rustls::crypto::ring::default_provider()
         .install_default()
         .expect("no other crypto provider is installed");
@@ -90,7 +92,6 @@ async fn main() -> ExitCode {
         }
         Command::Log(command) => accept_loss::run(command).await,
         Command::Completion { shell } => print_completion(shell),
-        Command::CompareSchemas => schema_comparison::run(),
         Command::Client(command) => return fanfare_cli::run(command, arguments.global).await,
     };
     stderr::flush();

@@ -3,7 +3,7 @@
 pub(crate) mod descriptors;
 pub(crate) mod disk_watch;
 pub(crate) mod hangup;
-pub(crate) mod schema_comparison;
+pub(crate) mod sandbox;
 pub(crate) mod shutdown;
 pub(crate) mod stderr;
 pub(crate) mod telemetry;

@@ -11,6 +11,7 @@ use fanfare_catalog::Catalog;
 use fanfare_cluster::ClusterControl;
 use fanfare_edge::{ListenerLimits, PublicPort, Readiness, Services};
 use fanfare_environment::Environment;
+use fanfare_json_schema::SchemaService;
 use fanfare_log::Store;
 use fanfare_node::{Lifecycle, Node, NodeParts};
 use fanfare_partition::disk_reserve_bytes;
@@ -28,7 +29,7 @@ use crate::{
         original::{self, DeliveryStart},
         store::EXIT_DISK_FAILED,
     },
-    process::{descriptors, disk_watch, schema_comparison, stderr, terminal},
+    process::{descriptors, disk_watch, sandbox, stderr, terminal},
 };
 
 /// The exit code when the node can no longer accept connections.
@@ -82,7 +83,7 @@ impl Server {
             view: config.view_storage(),
             sinks: Factory::new(egress, environment.clone())
                 .with_connection_limits(config.connection_limits()),
-            compatibility_check: Some(schema_comparison::check),
+            schemas: SchemaService::new(sandbox::create(&config.sandbox, environment.clone())?),
             replication_runtime: runtime.handle(),
             lifecycle,
         };

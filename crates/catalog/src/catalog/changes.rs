@@ -105,6 +105,12 @@ impl Catalog {
         self.by(tenant).change(change).await.map(drop)
     }
 
+    /// Returns the maximum size of a schema document.
+    #[must_use]
+    pub fn schema_bytes_max(&self) -> u64 {
+        self.shared.options.schema_bytes_max
+    }
+
     /// Creates a schema. Checks only the document's size, so the caller must have compiled it.
     pub async fn create_schema(
         &self,

@@ -229,6 +229,7 @@ impl World {
                 Environment::system(),
                 machine.network.clone(),
             ),
+            schemas: fanfare_json_schema::SchemaService::in_process(environment.clone()),
             environment,
             recorder: Default::default(),
         };

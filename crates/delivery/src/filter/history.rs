@@ -3,7 +3,6 @@
 use std::{ops::Range, sync::Arc};
 
 use fanfare_catalog::AccountView;
-use fanfare_json_schema::SchemaCache;
 use fanfare_model::{Offset, SinkId, Subscription};
 use fanfare_partition::{AttachedFilter, Attachment};
 
@@ -96,11 +95,9 @@ impl FilterHistory {
         attached: &AttachedFilters,
         subscription: &Subscription,
         account: &AccountView,
-        cache: &Arc<SchemaCache>,
     ) -> Self {
-        let spans = attached
-            .records()
-            .map(|(from, record)| (from, Filter::new(&record, subscription, account, cache)));
+        let spans =
+            attached.records().map(|(from, record)| (from, Filter::new(&record, subscription, account)));
         Self {
             revision: attached.revision(),
             spans: spans.collect(),

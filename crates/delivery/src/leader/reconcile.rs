@@ -177,8 +177,7 @@ impl PartitionLeader {
         let is_current =
             locked.filters.as_ref().is_some_and(|filters| filters.is_current(&locked.attached_filters, view));
         if !is_current {
-            let schemas = &self.context.delivery.schemas;
-            let filters = Arc::new(FilterHistory::new(&locked.attached_filters, config, view, schemas));
+            let filters = Arc::new(FilterHistory::new(&locked.attached_filters, config, view));
             let needed = filters.from(self.context.fan_out_offset());
             let followed = if config.includes_subaccounts { config.account.family() } else { config.account };
             self.index.insert(followed, subscription.id, subscription.clone(), needed);

@@ -34,9 +34,7 @@ use crate::{
     subscription::{
         Subscription,
         buffered_event::AttemptItem,
-        event::{
-            Action, Actions, AttemptResult, CheckedEvent, DeadLetterFailure, ReadAction, SubscriptionEvent,
-        },
+        event::{Action, Actions, AttemptResult, DeadLetterFailure, ReadAction, SubscriptionEvent},
         state::SubscriptionState,
     },
 };
@@ -96,11 +94,7 @@ struct BreakerWatch {
 
 /// What to do after starting all possible actions.
 enum Next {
-    Wait {
-        wake_at_ms: Option<u64>,
-    },
-    /// More work is ready, but other tasks should run first.
-    Yield,
+    Wait { wake_at_ms: Option<u64> },
     End,
 }
 
@@ -137,10 +131,6 @@ impl Worker {
             self.watch_breaker();
             let wake_at_ms = match self.start_actions() {
                 Next::Wait { wake_at_ms } => wake_at_ms,
-                Next::Yield => {
-                    yield_now().await;
-                    continue;
-                }
                 Next::End => return,
             };
             if let Some(wake_at_ms) = wake_at_ms {
@@ -209,7 +199,7 @@ impl Worker {
         }
         drop(locked);
         self.on(SubscriptionEvent::Tick);
-        let more = self.run_actions();
+        self.run_actions();
         self.memory.follow(&self.actions);
         self.start_attempts();
         let mut locked = self.subscription.lock();
@@ -222,7 +212,7 @@ impl Worker {
             locked.rest();
             return Next::End;
         }
-        if more { Next::Yield } else { Next::Wait { wake_at_ms: self.actions.wake_at_ms } }
+        Next::Wait { wake_at_ms: self.actions.wake_at_ms }
     }
 
     /// Starts attempts while there are events and permits.
@@ -274,34 +264,21 @@ impl Worker {
         self.actions.work = work;
     }
 
-    /// Runs one tick's actions. Returns true if more may be ready immediately.
-    fn run_actions(&mut self) -> bool {
-        let mut more = false;
+    /// Runs one tick's actions.
+    fn run_actions(&mut self) {
         let mut work = std::mem::take(&mut self.actions.work);
         for action in work.drain(..) {
-            more |= self.run_action(action);
+            self.run_action(action);
         }
         self.actions.work = work;
-        more
     }
 
-    fn run_action(&mut self, action: Action) -> bool {
+    fn run_action(&mut self, action: Action) {
         match action {
             Action::StartAttempt { .. } => unreachable!("an attempt follows a permit"),
-            Action::CheckSchemas(events)
-                if events.iter().any(|event| self.context.may_have_dead_letter(event.offset)) =>
-            {
-                let (context, subscription) = (self.context.clone(), self.subscription.clone());
-                self.running.push(Box::pin(work::check_inherited(context, subscription, events)));
-            }
             Action::CheckSchemas(events) => {
-                // Validate outside the lock. It is slow, and the fan-out must not wait for a subscription.
-                let checked = events
-                    .iter()
-                    .map(|event| CheckedEvent { offset: event.offset, schema: event.checked_schema() });
-                let checked = checked.collect();
-                self.on(SubscriptionEvent::SchemasChecked(checked));
-                return true;
+                let (context, subscription) = (self.context.clone(), self.subscription.clone());
+                self.running.push(Box::pin(work::check(context, subscription, events)));
             }
             Action::Read(read) => self.start_read(read),
             Action::WriteDeadLetter(mut request) => {
@@ -312,7 +289,6 @@ impl Worker {
                 }));
             }
         }
-        false
     }
 
     fn start_read(&mut self, action: ReadAction) {

@@ -17,7 +17,7 @@ use crate::{
     attempt::{Attempt, Origin, OutageChange, size_violation},
     context::DeliveryContext,
     dead_letters::StoredDeadLetter,
-    filter::{Filter, FilterRecord},
+    filter::{Filter, FilterRecord, PinnedEvent, check_pins},
     judgement::{Allowed, AttemptTicket, History, KeySource, Pause, Verdict, judge_and_record},
     sink_permit::SinkPermit,
     sink_pool::OpenSink,
@@ -73,9 +73,10 @@ impl DeadLetterSender<'_> {
                 self.stop.run_until_cancelled(sleep(POLL_INTERVAL)).await;
                 continue;
             };
-            let event = match self.prepare(stored, &target) {
-                Ok(event) => event,
-                Err(why) => return SendResult::Stays(why),
+            let event = match self.stop.run_until_cancelled(self.prepare(stored, &target)).await {
+                Some(Ok(event)) => event,
+                Some(Err(why)) => return SendResult::Stays(why),
+                None => break,
             };
             let sink = &target.sink;
             let Some(Some((permit, ticket))) = self.stop.run_until_cancelled(self.admit(sink)).await else {
@@ -125,25 +126,28 @@ impl DeadLetterSender<'_> {
     }
 
     /// Checks the event against the sink's size limit and the subscription's current schema pin.
-    fn prepare(&self, stored: &StoredDeadLetter, target: &Target) -> Result<Delivery, String> {
+    async fn prepare(&self, stored: &StoredDeadLetter, target: &Target) -> Result<Delivery, String> {
         let (dead_letter, subscription) = (&stored.dead_letter, &target.subscription);
         if let Some(why) = size_violation(&dead_letter.event, target.capabilities) {
             return Err(why);
         }
-        let filter = Filter::new(
-            &FilterRecord::of(subscription),
-            subscription,
-            &target.account,
-            &self.context.schemas,
-        );
+        let filter = Filter::new(&FilterRecord::of(subscription), subscription, &target.account);
         let pin = filter.match_type(Event::type_of(&dead_letter.event).unwrap_or_default()).flatten();
+        let dataschema = match pin {
+            Some(pin) => {
+                let event =
+                    PinnedEvent { pin, bytes: &dead_letter.event, append_time: dead_letter.append_time };
+                check_pins(&self.context.schemas, self.redrive.account, &[event]).await.remove(0)?
+            }
+            None => None,
+        };
         Ok(Delivery {
             bytes: dead_letter.event.clone(),
             offset: dead_letter.offset,
             partition: dead_letter.partition,
             key: stored.key,
             append_time: dead_letter.append_time,
-            dataschema: pin.map_or(Ok(None), |pin| pin.check(&dead_letter.event, dead_letter.append_time))?,
+            dataschema,
         })
     }
 

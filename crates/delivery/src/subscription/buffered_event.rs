@@ -25,20 +25,6 @@ impl BufferedEvent {
     pub(super) fn summary(&self) -> EventSummary {
         EventSummary { key: self.key, append_time: self.append_time }
     }
-
-    /// Runs the event's [`SchemaCheck`] and returns the result. This is expensive because it validates the data.
-    pub(crate) fn checked_schema(&self) -> SchemaCheck {
-        match &self.schema {
-            SchemaCheck::Unchecked(None) => SchemaCheck::Passed(None),
-            SchemaCheck::Unchecked(Some(pin)) => match pin.check(&self.bytes, self.append_time) {
-                Ok(dataschema) => SchemaCheck::Passed(dataschema),
-                Err(detail) => SchemaCheck::Failed(detail.into()),
-            },
-            SchemaCheck::Passed(_) | SchemaCheck::Failed(_) | SchemaCheck::DeadLettered(_) => {
-                self.schema.clone()
-            }
-        }
-    }
 }
 
 /// The part of an event that is kept without its bytes.

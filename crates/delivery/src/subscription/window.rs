@@ -15,7 +15,7 @@ use super::{
 };
 
 /// The maximum number of events per schema check action.
-const CHECKS_MAX: usize = 16;
+const CHECKS_MAX: usize = 128;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {

@@ -29,8 +29,12 @@ impl From<&Rejection> for Problem {
                 let field = |violation| FieldProblem::new(data_field(violation), &violation.message);
                 problem(Condition::SchemaViolation).with_fields(violations.iter().map(field).collect())
             }
+            Rejection::Data { problem: DataError::TooCostly(_), .. } => {
+                at(Condition::SchemaTooCostly, "data")
+            }
             Rejection::Data { .. } => at(Condition::SchemaViolation, "data"),
             Rejection::Schema { .. } => at(Condition::SchemaUnusable, "type"),
+            Rejection::SchemaBusy { busy, .. } => Self::overloaded(rejection.to_string(), busy.retry_after()),
             Rejection::Conflict { .. } => at(Condition::EventConflict, "id"),
             Rejection::Overloaded => problem(Condition::Overloaded),
             Rejection::Behind => problem(Condition::AbortedBehind),
@@ -115,6 +119,7 @@ impl From<ControlError> for Problem {
                 Self::new(Condition::EtagMismatch, error.to_string()).with_metadata("current", current)
             }
             ControlError::Document(problem) => from_schema_error(&problem),
+            ControlError::SchemaBusy(busy) => Self::overloaded(error.to_string(), busy.retry_after()),
             ControlError::Incompatible { .. } => {
                 let message = format!(
                     "{error}: change the document, create a separate schema, or change this schema's \
@@ -218,7 +223,8 @@ impl From<ChangeError> for Problem {
 fn from_schema_error(problem: &SchemaError) -> Problem {
     let (condition, field) = match problem {
         SchemaError::TooLarge { .. } => (Condition::SchemaTooLarge, "document".to_owned()),
-        SchemaError::TooCostly { .. } => (Condition::SchemaTooCostly, "document".to_owned()),
+        SchemaError::TooCostly(_) => (Condition::SchemaTooCostly, "document".to_owned()),
+        SchemaError::UnknownDialect { .. } => (Condition::SchemaInvalid, "document#/$schema".to_owned()),
         SchemaError::RemoteReference { .. } => (Condition::SchemaRemoteReference, "document".to_owned()),
         SchemaError::NotJson { .. } | SchemaError::DanglingReference { .. } => {
             (Condition::SchemaInvalid, "document".to_owned())

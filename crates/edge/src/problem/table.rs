@@ -109,7 +109,7 @@ pub enum Condition {
     SchemaInvalid,
     /// The schema document exceeds the size limit. Make it smaller.
     SchemaTooLarge,
-    /// The schema would be too expensive to compile or to validate events against. Simplify it.
+    /// Compiling the schema or validating the event exceeded a CPU time or memory limit. Simplify the schema or the data.
     SchemaTooCostly,
     /// The schema refers to an external document. Copy the referenced definitions into the schema.
     SchemaRemoteReference,

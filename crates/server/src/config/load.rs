@@ -173,6 +173,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
         );
     }
     check_delivery(config)?;
+    check_sandbox(config)?;
     if config.activity.retention_bytes.0 < 32 << 20 {
         return reject(
             "activity.retention_bytes",
@@ -190,6 +191,21 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     }
     if config.sinks.account_connections_max == 0 {
         return reject("sinks.account_connections_max", "0".into(), "must be at least 1");
+    }
+    Ok(())
+}
+
+fn check_sandbox(config: &Config) -> Result<(), ConfigError> {
+    let (workers, memory) = (config.sandbox.workers, config.sandbox.worker_memory_bytes);
+    if workers < 2 {
+        return reject(
+            "sandbox.workers",
+            workers.to_string(),
+            "must be at least 2, so that one account cannot use them all",
+        );
+    }
+    if memory.0 < 128 << 20 {
+        return reject("sandbox.worker_memory_bytes", memory.to_string(), "must be at least 128MiB");
     }
     Ok(())
 }

@@ -124,6 +124,7 @@ fn invalid_config_errors_name_the_key_and_the_fix() {
         ),
         ("[listen.tls]\nprivate_key = \"/a.pem\"\n", None, "listen.tls.certificate = \"\": is required when"),
         ("", Some(("FANFARE_LISTEN__ADMIN", "localhost:7072")), "such as 127.0.0.1:7072, or \"\" to disable"),
+        ("[sandbox]\nworkers = 1\n", None, "sandbox.workers = 1: must be at least 2"),
         ("[publish]\npartitions = 0\n", None, "publish.partitions = 0"),
         ("[listen]\nconnections_max = 100000\n", None, "80KiB times listen.connections_max"),
         ("[listen]\nconnections_max = 0\n", None, "listen.connections_max = 0: must be at least 1"),

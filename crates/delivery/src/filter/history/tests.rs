@@ -138,18 +138,17 @@ fn history_is_current_until_a_filter_or_a_span_changes() {
 
 #[test]
 fn history_is_current_until_a_pinned_schema_changes() {
-    let cache = Arc::new(SchemaCache::new(1 << 20));
     let record = FilterRecord::from_iter([("order".to_owned(), Some(1))]);
     let attached = AttachedFilters {
         spans: [AttachedFilter { from: Offset::ZERO, revision: 1, filter: record.encode() }].into(),
     };
     let mut account = account();
-    let unpinned = FilterHistory::new(&attached, &subscription(), &account, &cache);
+    let unpinned = FilterHistory::new(&attached, &subscription(), &account);
     assert!(unpinned.is_current(&attached, &account));
     account.event_types.insert("order".to_owned(), Arc::new(event_type("order", "orders")));
     account.schemas.insert("orders".to_owned(), Arc::new(schema("orders")));
     assert!(!unpinned.is_current(&attached, &account), "the version exists now");
-    let pinned = FilterHistory::new(&attached, &subscription(), &account, &cache);
+    let pinned = FilterHistory::new(&attached, &subscription(), &account);
     assert!(pinned.is_current(&attached, &account.clone()));
     account.event_types.insert("order".to_owned(), Arc::new(event_type("order", "others")));
     account.schemas.insert("others".to_owned(), Arc::new(schema("others")));

@@ -1,4 +1,4 @@
-//! The I/O behind a worker's actions: log reads, and dead letter lookups and writes.
+//! The I/O behind a worker's actions: log reads, schema checks, and dead letter lookups and writes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use super::super::LeaderContext;
 use crate::{
     backlog_reader::{BacklogReader, FoundEvents},
     dead_letters::{DeadLetterKey, DeadLetterRecord},
-    filter::FilterHistory,
+    filter::{FilterHistory, PinnedEvent, check_pins},
     judgement::AttemptTicket,
     memory_budget::ReadMemory,
     subscription::{
@@ -90,7 +90,7 @@ pub(super) fn delivery(event: &BufferedEvent, partition: u16) -> Delivery {
     }
 }
 
-/// Performs a log read for a subscription, and marks the events that already have a dead letter.
+/// Performs a log read for a subscription, and checks the events that it finds.
 pub(super) async fn read(
     context: Arc<LeaderContext>,
     subscription: Arc<Subscription>,
@@ -113,28 +113,42 @@ pub(super) async fn read(
         }
     };
     let memory = if reader.memory.is_short() { MemoryState::Short } else { MemoryState::Sufficient };
-    for event in result.iter_mut().flat_map(ReadResult::events_mut) {
-        if let Some(reason) = written_reason(&context, &subscription, event.offset).await {
-            event.schema = SchemaCheck::DeadLettered(reason);
-        }
+    if let Ok(found) = &mut result {
+        check_events(&context, &subscription, found.events_mut()).await;
     }
     Completion::Read { read: action, result, memory }
 }
 
-/// Checks the schemas of window events, and looks up dead letters that an earlier leader may have written.
-pub(super) async fn check_inherited(
+/// Checks window events before their first attempt.
+pub(super) async fn check(
     context: Arc<LeaderContext>,
     subscription: Arc<Subscription>,
-    events: Vec<BufferedEvent>,
+    mut events: Vec<BufferedEvent>,
 ) -> Completion {
-    let mut checked = Vec::with_capacity(events.len());
+    check_events(&context, &subscription, events.iter_mut().collect()).await;
+    let checked = events.into_iter().map(|event| CheckedEvent { offset: event.offset, schema: event.schema });
+    Completion::Checked(checked.collect())
+}
+
+/// Marks the events that already have a dead letter, and checks the others against their pinned schema versions.
+async fn check_events(context: &LeaderContext, subscription: &Subscription, events: Vec<&mut BufferedEvent>) {
+    let mut unchecked = Vec::new();
     for event in events {
-        let offset = event.offset;
-        let written = written_reason(&context, &subscription, offset).await;
-        let schema = written.map_or_else(|| event.checked_schema(), SchemaCheck::DeadLettered);
-        checked.push(CheckedEvent { offset, schema });
+        match (written_reason(context, subscription, event.offset).await, &event.schema) {
+            (Some(reason), _) => event.schema = SchemaCheck::DeadLettered(reason),
+            (None, SchemaCheck::Unchecked(Some(pin))) => unchecked.push((pin.clone(), event)),
+            (None, SchemaCheck::Unchecked(None)) => event.schema = SchemaCheck::Passed(None),
+            (None, SchemaCheck::Passed(_) | SchemaCheck::Failed(_) | SchemaCheck::DeadLettered(_)) => {}
+        }
     }
-    Completion::Checked(checked)
+    let pinned: Vec<_> = unchecked
+        .iter()
+        .map(|(pin, event)| PinnedEvent { pin, bytes: &event.bytes, append_time: event.append_time })
+        .collect();
+    let results = check_pins(&context.delivery.schemas, subscription.account, &pinned).await;
+    for ((_, event), result) in unchecked.into_iter().zip(results) {
+        event.schema = result.map_or_else(|detail| SchemaCheck::Failed(detail.into()), SchemaCheck::Passed);
+    }
 }
 
 /// Returns the dead letter's reason if an earlier leader wrote one for the event but did not replicate the settlement.
@@ -172,11 +186,7 @@ fn dead_letter_key(context: &LeaderContext, subscription: &Subscription, offset:
     }
 }
 
-/// Checks the schemas of events that were read, outside of the lock.
-pub(super) fn read_event(mut result: ReadResult) -> SubscriptionEvent {
-    for event in result.events_mut() {
-        event.schema = event.checked_schema();
-    }
+pub(super) fn read_event(result: ReadResult) -> SubscriptionEvent {
     match result {
         ReadResult::Reloaded(events) => SubscriptionEvent::EventsReloaded(events),
         ReadResult::Keys { keys, .. } => SubscriptionEvent::KeysScanned(keys),

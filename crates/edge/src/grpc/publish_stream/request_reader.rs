@@ -89,10 +89,7 @@ impl RequestReader {
             requests.push(next);
         }
         let mut batch = self.session.start_batch(size).map_err(|rejection| Problem::from(&rejection))?;
-        let mut memory = Vec::with_capacity(requests.len());
-        for request in &requests {
-            memory.extend(self.add(request, &mut batch).await);
-        }
+        let memory = self.add(&requests, &mut batch).await;
         if self.items.is_closed() {
             return Ok(None);
         }
@@ -149,18 +146,23 @@ impl RequestReader {
         permits.map(|permits| (request, permits))
     }
 
-    /// Reserves memory for a request, then validates its events and adds them to the batch.
-    async fn add(&mut self, request: &Request, batch: &mut PublishBatch) -> Option<InflightPermit> {
-        match self.ingest.admit(self.session.tenant(), request.size_bytes()) {
-            Ok(permit) => {
-                self.session.add(batch, request.events()).await;
-                Some(permit)
-            }
-            Err(overloaded) => {
-                self.session.reject(batch, request.len(), overloaded);
-                None
+    /// Reserves memory for each request, then validates their events together and adds them to the batch.
+    async fn add(&mut self, requests: &[Request], batch: &mut PublishBatch) -> Vec<InflightPermit> {
+        let (mut permits, mut events) = (Vec::new(), Vec::new());
+        for request in requests {
+            match self.ingest.admit(self.session.tenant(), request.size_bytes()) {
+                Ok(permit) => {
+                    permits.push(permit);
+                    events.extend(request.events());
+                }
+                Err(overloaded) => {
+                    self.session.add(batch, events.drain(..)).await;
+                    self.session.reject(batch, request.len(), overloaded);
+                }
             }
         }
+        self.session.add(batch, events.into_iter()).await;
+        permits
     }
 }
 
@@ -173,7 +175,7 @@ fn parse(message: Result<Bytes, Status>, ingest: &Ingest) -> Result<Request, Sta
     Request::parse_stream(message).map_err(|error| malformed_request(&error))
 }
 
-type WindowPermits = Vec<OwnedSemaphorePermit>;
+type WindowPermits = Vec<InflightPermit>;
 
 /// Limits the stream's unacknowledged requests. When the window is full, reading pauses until responses are sent.
 struct Window {

@@ -97,21 +97,27 @@ async fn unusable_documents_are_rejected_and_not_stored() {
         ("{", "SCHEMA_INVALID", "document"),
         (r#"{"type": "strnig"}"#, "SCHEMA_INVALID", "document#/type"),
         (
-            r#"{"properties": {"a": {"pattern": "(?<!x)y"}}}"#,
+            r#"{"properties": {"a": {"pattern": "(?<!x"}}}"#,
             "SCHEMA_INVALID",
             "document#/properties/a/pattern",
         ),
         (r#"{"$ref": "https://example.com/s.json"}"#, "SCHEMA_REMOTE_REFERENCE", "document"),
+        (r#"{"$schema": "https://example.com/dialect"}"#, "SCHEMA_INVALID", "document#/$schema"),
         ("17", "SCHEMA_INVALID", "document"),
         (r##"{"$ref": "#/$defs/none"}"##, "SCHEMA_INVALID", "document"),
         (&huge, "SCHEMA_TOO_LARGE", "document"),
-        (&long, "REQUEST_INVALID", "document"),
+        (&long, "SCHEMA_TOO_LARGE", "document"),
     ];
     for (document, reason, place) in table {
         let status = create(&caller, "Order", document).await.unwrap_err();
         assert_eq!(summary(&status), (Code::InvalidArgument, reason.to_owned()), "{place}: {status}");
         assert_eq!(field(&status), place);
     }
+    let too_large = create(&caller, "Order", &huge).await.unwrap_err();
+    assert!(
+        too_large.message().contains("at most 2000"),
+        "the error names the configured limit: {too_large}"
+    );
     let remote = create(&caller, "Order", r#"{"$ref": "https://example.com/s.json"}"#).await.unwrap_err();
     assert!(remote.message().contains("https://example.com/s.json"), "the error names the URL");
     assert_eq!(field(&create(&caller, "a b", "{}").await.unwrap_err()), "schema.id");
