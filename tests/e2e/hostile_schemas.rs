@@ -1,49 +1,74 @@
-//! Tests that the node rejects schema versions that are too deep or too expensive to compare, and keeps running.
+//! Tests that hostile schemas cannot crash a cluster. `crates/server/tests/sandbox.rs` covers more attacks on one node.
 
-use std::fs;
+use std::time::Duration;
 
-use fanfare_tests::node::Node;
-use serde_json::{Map, Value, json};
+use anyhow::{Context, ensure};
+use fanfare_testkit::eventually;
+use fanfare_tests::{
+    client::{Client, event},
+    cluster::Cluster,
+    node::Node,
+    receiver::Receiver,
+    schemas::{alternatives, chain, deeply_nested, id_clique},
+};
+use serde_json::json;
 
-/// Adds `new` as the next version of `old`, and returns the error if it is rejected.
-fn rejection(node: &Node, id: &str, old: &Value, new: &Value) -> anyhow::Result<Option<String>> {
-    let file = tempfile::NamedTempFile::new()?;
-    let path = &*file.path().to_string_lossy();
-    fs::write(path, old.to_string())?;
-    node.cli(&["schema", "create", id, "--file", path], "/id")?;
-    fs::write(path, new.to_string())?;
-    let added = node.cli(&["schema", "version", "add", id, "--file", path], "/version/dataschema");
-    Ok(added.err().map(|error| error.to_string()))
-}
+const SETTINGS: [(&str, &str); 2] =
+    [("FANFARE_DELIVERY__ALLOW_HTTP", "true"), ("FANFARE_DELIVERY__ALLOW_CIDRS", "[\"127.0.0.0/8\"]")];
+const DEADLINE: Duration = Duration::from_secs(60);
 
-fn chain(last: &str) -> Value {
-    let link = |number: usize| {
-        let next = json!({ "$ref": format!("#/$defs/d{}", number + 1) });
-        (format!("d{number}"), json!({ "required": ["a"], "properties": { "a": next } }))
-    };
-    let mut definitions: Map<_, _> = (0..3_000).map(link).collect();
-    definitions.insert("d3000".to_owned(), json!({ "type": last }));
-    json!({ "$ref": "#/$defs/d0", "$defs": definitions })
-}
-
-fn alternatives(prefix: &str) -> Value {
-    let requiring = |name: String| json!({ "type": "object", "properties": { &name: { "type": "string" } }, "required": [name] });
-    let either = |number| json!({ "anyOf": [requiring(format!("{prefix}a{number}")), requiring(format!("{prefix}b{number}"))] });
-    json!({ "allOf": Vec::from_iter((0..14).map(either)) })
+async fn connect(node: &Node, key: &str) -> anyhow::Result<Client> {
+    Client::connect(node.address().context("the node is not running")?, key).await
 }
 
 #[tokio::test]
 async fn schema_version_too_complex_to_compare_is_rejected() -> anyhow::Result<()> {
     let node = Node::start(&[]).await?;
-    for (id, old, new) in
-        [("Deep", chain("string"), chain("integer")), ("Wide", alternatives("x"), alternatives("y"))]
-    {
-        let rejected = rejection(&node, id, &old, &new)?.unwrap_or_default();
-        assert!(rejected.contains("SCHEMA_INCOMPATIBLE"), "{id}: {rejected}");
+    let client = connect(&node, &node.key()?).await?;
+    let deep = |last| {
+        chain(
+            3_000,
+            |next| json!({ "required": ["a"], "properties": { "a": next } }),
+            json!({ "type": last }),
+        )
+    };
+    for (id, old, new, expected) in [
+        ("Deep", deep("string"), deep("integer"), "rejects data that"),
+        ("Wide", alternatives("x"), alternatives("y"), "rejects data that"),
+        ("Other", json!({ "type": "integer" }), json!({ "type": "string" }), "namely data matching"),
+    ] {
+        client.create_schema(id, &old).await?;
+        let rejection = client.add_schema_version(id, &new).await.err().context(id)?;
+        ensure!(rejection.message().contains(expected), "{id}: {rejection}");
     }
-    let (integer, number) = (json!({ "type": "integer" }), json!({ "type": "number" }));
-    assert_eq!(rejection(&node, "Wider", &integer, &number)?, None);
-    let rejected = rejection(&node, "Other", &integer, &json!({ "type": "string" }))?.unwrap_or_default();
-    assert!(rejected.contains("namely data matching"), "{rejected}");
+    Ok(client.add_schema_version("Other", &json!({ "type": "number" })).await?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_survives_hostile_schemas_and_restarts_with_them() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&SETTINGS).await?;
+    let key = cluster.key()?;
+    for node in &cluster.nodes {
+        let rejection = connect(node, &key).await?.create_schema("Clique", &id_clique(12)).await.err();
+        ensure!(rejection.is_some_and(|status| status.message().contains("exceeded")));
+    }
+
+    let (client, receiver) = (connect(&cluster.nodes[0], &key).await?, Receiver::start().await);
+    client.create_type_with_schema("deep", &deeply_nested("additionalProperties")).await?;
+    client.subscribe_pinned("deep", 1, &receiver.url()).await?;
+    // Delivery validates only events of another version than the pinned one.
+    client.add_schema_version("deep", &json!({})).await?;
+    receiver.fail_with(503);
+    client.publish(event("deep", "1", "a", &json!({ "a": { "b": 1 } }))).await?;
+    for node in &mut cluster.nodes {
+        node.kill()?;
+    }
+    receiver.recover();
+    futures_util::future::try_join_all(cluster.nodes.iter_mut().map(Node::restart)).await?;
+    eventually("the delivery", DEADLINE, || async { receiver.delivered().pop().context("nothing arrived") })
+        .await?;
+    for node in &mut cluster.nodes {
+        ensure!(!node.has_ended()?);
+    }
     Ok(())
 }

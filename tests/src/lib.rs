@@ -11,5 +11,6 @@ pub mod node;
 pub mod receiver;
 pub mod receivers;
 pub mod rng;
+pub mod schemas;
 pub mod segments;
 pub mod variables;
