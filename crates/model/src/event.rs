@@ -5,6 +5,8 @@
 
 use std::str;
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use crate::{AccountId, EventIdHash, KeyHash};
 
 const VARINT_BYTES_MAX: usize = 10;
@@ -68,6 +70,23 @@ pub fn with_account(event: &[u8], account: AccountId) -> Vec<u8> {
     };
     let value = field(3, account.to_string().as_bytes());
     [event, &field(5, &[field(1, ACCOUNT_ATTRIBUTE.as_bytes()), field(2, &value)].concat())].concat()
+}
+
+/// Returns a checksum that detects different events with the same source and id. It is stored, so changing it changes
+/// the storage format.
+///
+/// It is the sum of the XXH3-64 hashes of the event's fields, and so does not depend on their order. Protobuf encoders
+/// write map entries in any order, so a retry can have other bytes than the first attempt.
+#[must_use]
+#[expect(clippy::cast_possible_truncation, reason = "only the low 32 bits are stored")]
+pub fn body_checksum(event: &[u8]) -> u32 {
+    let (mut rest, mut sum) = (event, 0_u64);
+    let mut fields = Fields(event);
+    while let Ok(Some(_)) = fields.next() {
+        sum = sum.wrapping_add(xxh3_64(&rest[..rest.len() - fields.0.len()]));
+        rest = fields.0;
+    }
+    sum.wrapping_add(xxh3_64(rest)) as u32
 }
 
 /// An error from parsing an event.

@@ -41,13 +41,6 @@ impl EventIdHash {
     }
 }
 
-/// Returns the low 32 bits of the event's XXH3-64 hash. Used to detect different events with the same source and id.
-#[must_use]
-#[expect(clippy::cast_possible_truncation, reason = "only the low 32 bits are stored")]
-pub fn body_checksum(event: &[u8]) -> u32 {
-    xxh3_64(event) as u32
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -15,8 +15,8 @@ mod subscription;
 
 pub use broker::{BrokerId, ReplicaId};
 pub use content_type::is_json_content;
-pub use event::{ACCOUNT_ATTRIBUTE, AttributeValue, Data, Event, EventError, with_account};
-pub use hash::{EventIdHash, KeyHash, body_checksum};
+pub use event::{ACCOUNT_ATTRIBUTE, AttributeValue, Data, Event, EventError, body_checksum, with_account};
+pub use hash::{EventIdHash, KeyHash};
 pub use partition::{PartitionId, Stream};
 pub use position::{Offset, Timestamp};
 pub use schema::Compatibility;

@@ -97,3 +97,15 @@ fn truncated_or_corrupted_input_does_not_panic() {
         }
     }
 }
+
+#[test]
+fn checksum_depends_on_the_attributes_but_not_on_their_order() {
+    let checksum = |attributes: &[(&str, &str)]| {
+        let fields = attributes.iter().flat_map(|(name, value)| string_attribute(name, value));
+        body_checksum(&order(&Vec::from_iter(fields)))
+    };
+    let original = checksum(&[("a", "1"), ("b", "2")]);
+    assert_eq!(checksum(&[("b", "2"), ("a", "1")]), original);
+    assert_ne!(checksum(&[("a", "2"), ("b", "1")]), original);
+    assert_ne!(checksum(&[("a", "1")]), original);
+}
