@@ -2,6 +2,7 @@
 
 mod body_limit;
 mod connection_limits;
+mod linger;
 mod request_limits;
 mod tls;
 
@@ -25,6 +26,7 @@ pub use self::connection_limits::CONNECTION_BYTES_MIN;
 pub(crate) use self::request_limits::Served;
 use self::{
     connection_limits::{ConnectionLimiter, ConnectionPermit},
+    linger::Lingering,
     request_limits::{ConnectionActivity, LimitedRoutes, SharedRoutes},
 };
 use crate::problem::Problem;
@@ -206,7 +208,7 @@ impl Connection {
         let activity = Arc::new(ConnectionActivity::default());
         let routes = LimitedRoutes::new(self.shared.clone(), activity.clone(), self.permit.clone());
         let protocols = self.protocols();
-        let mut serving = Box::pin(protocols.serve_connection(TokioIo::new(stream), routes));
+        let mut serving = Box::pin(protocols.serve_connection(TokioIo::new(Lingering::new(stream)), routes));
         tokio::select! {
             ended = &mut serving => {
                 if let Err(error) = ended {
