@@ -90,7 +90,7 @@ impl EventName {
             spec_version: "1.0".to_owned(),
             r#type: self.event_type().to_owned(),
             attributes: [("partitionkey".to_owned(), key)].into(),
-            data: Some(Data::TextData(self.data(version))),
+            data: Some(Data::TextData(serde_json::json!(self.data(version)).to_string())),
         };
         event.encode_to_vec()
     }

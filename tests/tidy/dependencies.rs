@@ -28,7 +28,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("sandbox", &[]),
     ("json-schema", &["sandbox"]),
     ("cluster", &["partition", "catalog", "raft", "log"]),
-    ("ingest", &["catalog", "json-schema", "cluster", "partition"]),
+    ("ingest", &["api", "catalog", "json-schema", "cluster", "partition"]),
     ("sinks", &["proto", "api"]),
     ("activity", &["cluster", "partition", "catalog", "sinks", "proto"]),
     ("delivery", &["activity", "cluster", "partition", "catalog", "json-schema", "sinks"]),

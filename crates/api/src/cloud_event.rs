@@ -1,25 +1,22 @@
-//! The CloudEvents 1.0 JSON format (<https://github.com/cloudevents/spec/blob/v1.0.2/cloudevents/formats/json-format.md>).
+//! CloudEvents 1.0 (<https://github.com/cloudevents/spec/tree/v1.0.2/cloudevents>): validity, the JSON format and the
+//! binary mode of the HTTP binding.
 //!
-//! JSON data is never reformatted, so key order and number precision survive.
+//! [`Envelope`] is the only definition of a valid event. Every entry point converts its input to protobuf, which ingest
+//! checks with it. Every output is written from it and has no other way to fail, so an accepted event can always be
+//! written. JSON data is never parsed into values, so its key order and numbers survive.
 
+mod binary;
+mod envelope;
+mod media_type;
 mod parse;
 mod write;
 
-use fanfare_proto::cloudevents::v1::{CloudEvent, cloud_event::cloud_event_attribute_value::Attr};
-
-pub(crate) use self::{
-    parse::{TIMESTAMP_FORMAT, parse_timestamp},
-    write::{single_line_json, timestamp_text},
-};
+pub(crate) use self::write::{message_json, single_line_json};
 pub use self::{
-    parse::{parse, parse_batch, set_text_attribute},
-    write::CloudEventJson,
+    binary::parse_binary,
+    envelope::{Envelope, ID_BYTES_MAX, Payload, SOURCE_BYTES_MAX},
+    parse::{parse, parse_batch},
 };
 
-/// Returns true if the event's `datacontenttype` is a JSON media type or is missing.
-fn has_json_data(event: &CloudEvent) -> bool {
-    match event.attributes.get("datacontenttype").and_then(|value| value.attr.as_ref()) {
-        Some(Attr::CeString(content_type)) => fanfare_model::is_json_content(Some(content_type)),
-        _ => true,
-    }
-}
+#[cfg(test)]
+mod tests;

@@ -2,11 +2,15 @@
 //!
 //! The files in `proto/` are the only description of the API. This crate reads their options and provides HTTP routes,
 //! the JSON mapping and update masks for any message, so adding a field or a method needs no code here.
+//!
+//! [`cloud_event`] defines what a valid event is, and converts events to and from their JSON and HTTP forms.
 
 pub mod cloud_event;
 mod descriptors;
 pub mod json;
+pub mod object;
 mod route;
+pub mod time;
 mod update_mask;
 
 pub use prost_reflect as reflect;

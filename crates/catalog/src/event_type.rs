@@ -119,5 +119,25 @@ pub struct CreatedSchemaVersion {
 pub struct SchemaVersion {
     /// The document exactly as it was registered.
     pub document: Arc<str>,
+    /// The document's `$id`, without an empty fragment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uri: Option<String>,
     pub created: Timestamp,
+}
+
+impl SchemaVersion {
+    #[must_use]
+    pub fn new(document: Arc<str>, created: Timestamp) -> Self {
+        #[derive(Deserialize)]
+        struct Identifiers {
+            #[serde(rename = "$id")]
+            current: Option<String>,
+            #[serde(rename = "id")]
+            draft_4: Option<String>,
+        }
+
+        let identifiers = serde_json::from_str::<Identifiers>(&document).ok();
+        let uri = identifiers.and_then(|found| found.current.or(found.draft_4));
+        Self { document, uri: uri.map(|uri| uri.trim_end_matches('#').to_owned()), created }
+    }
 }

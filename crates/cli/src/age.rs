@@ -60,9 +60,9 @@ pub(crate) fn parse_proto_duration(text: &str) -> Result<prost_types::Duration, 
 pub(crate) fn parse_time(text: &str) -> Result<prost_types::Timestamp, String> {
     // A bare `0` looks like a log offset, so it must not silently mean now.
     let age = parse_duration(text.trim_end_matches(" ago")).ok().filter(|_| text != "0");
-    let time = age.map_or_else(|| text.parse(), |age| Timestamp::now().checked_sub(age));
-    time.map(|time| std::time::SystemTime::from(time).into())
-        .map_err(|_| "expected a time such as 2026-01-31T12:00:00Z, or an age such as 15m or 2d".to_owned())
+    let before_now = |age| Some(std::time::SystemTime::from(Timestamp::now().checked_sub(age).ok()?).into());
+    age.map_or_else(|| fanfare_api::time::parse(text), before_now)
+        .ok_or_else(|| "expected a time such as 2026-01-31T12:00:00Z, or an age such as 15m or 2d".to_owned())
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use fanfare_proto::v1;
 use tonic::Code;
 
 use crate::{
-    event_type::with_suggestion,
+    event_type::{warn_about, with_suggestion},
     failure::{Exit, Failure},
     session::Session,
     start::StartArgument,
@@ -31,7 +31,7 @@ pub enum EventCommand {
 
 #[derive(Args, Debug)]
 pub struct TailArguments {
-    /// Filter by event type; can be repeated
+    /// Filter by event type or wildcard, such as 'com.acme.*'; can be repeated
     #[arg(long = "type", value_name = "TYPE")]
     types: Vec<String>,
     /// Where to start: latest, earliest, an age such as 1h, an RFC 3339 time, or PARTITION@OFFSET
@@ -86,13 +86,18 @@ async fn tail(arguments: TailArguments, session: &Session) -> Result<(), Failure
             response = stream.message() => response.map_err(failed)?,
         };
         let Some(response) = response else { return Ok(()) };
-        response.events.iter().try_for_each(|stored| session.output.line(&to_json(stored)))?;
+        response.events.iter().try_for_each(|stored| session.output.json(&to_json(stored)))?;
     }
 }
 
-/// Rejects event types that do not exist, because the command would wait for them forever.
+/// Rejects event types that do not exist, because the command would wait for them forever. Warns about
+/// wildcards that match no type yet.
 pub(crate) async fn check_types(client: &Client, types: &[String]) -> Result<(), Failure> {
     for name in types {
+        if name.ends_with('*') {
+            warn_about(&[v1::Selector { r#type: name.clone(), ..v1::Selector::default() }], client).await;
+            continue;
+        }
         let request = client.request(v1::GetEventTypeRequest { name: name.clone() });
         match client.event_types().get_event_type(request).await {
             Err(status) if status.code() == Code::NotFound => {
@@ -119,7 +124,7 @@ async fn get(arguments: GetEventArguments, session: &Session) -> Result<(), Fail
             })
         })?;
     match response.event {
-        Some(stored) => session.output.line(&to_json(&stored)),
+        Some(stored) => session.output.json(&to_json(&stored)),
         None => Err(Failure::incomplete(&attempted)),
     }
 }

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use clap::Args;
-use fanfare_api::cloud_event::CloudEventJson;
+use fanfare_api::json::to_json;
 use fanfare_proto::{
     cloudevents::v1::cloud_event::{CloudEventAttributeValue, cloud_event_attribute_value::Attr},
     v1,
@@ -44,7 +44,7 @@ const SECRET_FILE: &str = "webhook-secret";
 
 #[derive(Args, Debug)]
 pub struct ListenArguments {
-    /// Filter by event type; can be repeated
+    /// Filter by event type or wildcard, such as 'com.acme.*'; can be repeated
     #[arg(long = "type", value_name = "TYPE")]
     types: Vec<String>,
     /// Send each event to this URL as a signed webhook; localhost:3000/hook and 3000 also work
@@ -126,8 +126,7 @@ async fn show(
     let mut event = event.clone();
     let time = CloudEventAttributeValue { attr: stored.append_time.map(Attr::CeTimestamp) };
     event.attributes.entry("time".to_owned()).or_insert(time);
-    let body = serde_json::to_vec(&CloudEventJson(&event))
-        .expect("serialization cannot fail because all map keys are strings");
+    let body = to_json(&event).into_bytes();
     let started = Instant::now();
     let result = forwarder.forward(&message_id(&event.source, &event.id), body).await;
     let elapsed_ms = (started.elapsed().as_secs_f64() * 10_000.0).round() / 10.0;
@@ -168,7 +167,7 @@ impl Forwarder {
         let request = Request::builder()
             .method(Method::POST)
             .uri(self.target.as_str())
-            .header(CONTENT_TYPE, "application/cloudevents+json; charset=utf-8")
+            .header(CONTENT_TYPE, "application/json")
             .header("webhook-id", id)
             .header("webhook-timestamp", unix_seconds)
             .header("webhook-signature", self.secret.sign(id, unix_seconds, &body))

@@ -20,7 +20,7 @@ use serde_json::value::RawValue;
 use crate::{
     age::time_with_age,
     failure::Failure,
-    terminal::{Format, has_color, print_status, printable},
+    terminal::{Format, has_color, print_status, printable, printable_json},
 };
 
 /// A record that can be shown as a table row.
@@ -60,7 +60,7 @@ impl Output {
     /// Writes one message, with one field per line or as a JSON object.
     pub(crate) fn record(self, message: &impl ApiMessage) -> Result<(), Failure> {
         if self.is_json() {
-            return self.line(&to_json(message));
+            return self.json(&to_json(message));
         }
         write_fields(&message_rows("", &message.to_dynamic(), Timestamp::now()))
     }
@@ -69,7 +69,7 @@ impl Output {
     pub(crate) fn object(self, object: &impl Serialize) -> Result<(), Failure> {
         let json = json_text(object);
         if self.is_json() {
-            return self.line(&json);
+            return self.json(&json);
         }
         write_fields(&object_rows(&json, Timestamp::now()))
     }
@@ -107,6 +107,11 @@ impl Output {
     /// Writes one line, with control characters replaced.
     pub(crate) fn line(self, line: &str) -> Result<(), Failure> {
         write_line(&printable(line))
+    }
+
+    /// Writes one line of JSON, with control characters escaped.
+    pub(crate) fn json(self, json: &str) -> Result<(), Failure> {
+        write_line(&printable_json(json))
     }
 
     /// Writes multi-line text.

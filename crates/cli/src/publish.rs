@@ -152,16 +152,15 @@ async fn publish_lines(arguments: &PublishArguments, session: &Session) -> Resul
             return stream.finish().await;
         }
         let (line, number) = lines.take();
-        let text = String::from_utf8_lossy(&line);
-        if text.trim().is_empty() {
+        if line.trim_ascii().is_empty() {
             continue;
         }
-        match build(arguments, Some(text.trim())) {
+        match build_line(arguments, &line) {
             Ok(event) => {
                 stream.wait_for_turn().await?;
                 stream.send(event, number).await?;
             }
-            Err(error) => stream.record_failure(number, &not_json(&error, arguments)),
+            Err(failure) => stream.record_failure(number, &failure),
         }
     }
 }
@@ -374,6 +373,13 @@ pub(crate) async fn read_file(path: &Path) -> Result<String, Failure> {
         .map_err(|error: io::Error| Failure::usage(format!("cannot read {}: {error}", path.display()), ""))
 }
 
+fn build_line(arguments: &PublishArguments, line: &[u8]) -> Result<CloudEvent, Failure> {
+    let text = str::from_utf8(line.trim_ascii()).map_err(|error| {
+        Failure::usage(format!("the data is not UTF-8: {error}"), "convert the input, for example with iconv")
+    })?;
+    build(arguments, Some(text)).map_err(|error| not_json(&error, arguments))
+}
+
 fn build(arguments: &PublishArguments, data: Option<&str>) -> Result<CloudEvent, serde_json::Error> {
     let mut builder = EventBuilder::new(&arguments.event_type).source(&arguments.source);
     if let Some(id) = &arguments.id {
@@ -441,6 +447,14 @@ mod tests {
             assert_eq!(lines.take(), (value.into(), line));
         }
         assert!(!lines.read().await.unwrap());
+    }
+
+    #[test]
+    fn a_line_that_is_not_utf8_is_rejected() {
+        let arguments = PublishArguments::default();
+        assert!(build_line(&arguments, "{\"a\":\"Müller\"}\n".as_bytes()).is_ok());
+        let failure = build_line(&arguments, b"{\"a\":\"M\xfcller\"}\n").unwrap_err();
+        assert!(failure.summary().contains("not UTF-8"));
     }
 
     #[test]

@@ -68,9 +68,26 @@ pub(crate) fn printable(line: &str) -> String {
     line.chars().map(|char| if char.is_control() && char != '\t' { '\u{fffd}' } else { char }).collect()
 }
 
+/// Escapes the control characters that JSON allows in strings. Unlike [`printable`], this does not change any value.
+pub(crate) fn printable_json(json: &str) -> String {
+    let mut printable = String::with_capacity(json.len());
+    for char in json.chars() {
+        match char {
+            '\u{7f}'..='\u{9f}' => printable += &format!("\\u{:04x}", u32::from(char)),
+            _ => printable.push(char),
+        }
+    }
+    printable
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn control_characters_in_json_are_escaped() {
+        assert_eq!(printable_json("[\t\"\u{7f}\u{9b}ü\"]"), "[\t\"\\u007f\\u009bü\"]");
+    }
 
     #[test]
     fn control_characters_are_replaced() {

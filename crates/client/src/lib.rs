@@ -10,7 +10,6 @@ mod event_builder;
 mod leader_search;
 mod publish_stream;
 mod retries;
-pub mod time;
 mod tls;
 
 use std::time::Duration;

@@ -2,7 +2,6 @@
 //!
 //! Source: <https://github.com/cloudevents/spec>, bindings/http-protocol-binding.md, version 1.0.2.
 
-mod binary;
 mod server_sent;
 
 use std::sync::Arc;
@@ -43,7 +42,14 @@ pub(crate) struct EventGateway {
 }
 
 pub(crate) fn router(gateway: EventGateway) -> Router {
-    Router::new().route("/events", post(publish).get(server_sent::read)).with_state(Arc::new(gateway))
+    let methods = post(publish).get(server_sent::read).options(allow_sender);
+    Router::new().route("/events", methods).with_state(Arc::new(gateway))
+}
+
+/// Responds to the validation request of CloudEvents webhooks (http-webhook.md, section 4). It allows every sender,
+/// because publishing still requires an API key.
+async fn allow_sender() -> impl IntoResponse {
+    [("allow", "POST,GET,HEAD,OPTIONS"), ("webhook-allowed-origin", "*"), ("webhook-allowed-rate", "*")]
 }
 
 async fn publish(State(gateway): State<Arc<EventGateway>>, request: Request) -> Result<Response, Problem> {
@@ -62,7 +68,10 @@ async fn publish(State(gateway): State<Arc<EventGateway>>, request: Request) -> 
                 format!("must be {STRUCTURED}, {BATCHED} or, in binary mode, the media type of the data");
             return Err(Problem::unsupported("Content-Type", problem));
         }
-        _ => vec![binary::event(&parts.headers, body)?],
+        _ => {
+            let headers = parts.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+            vec![cloud_event::parse_binary(headers, &body)?]
+        }
     };
     let encoded: Vec<_> = events.into_iter().map(|event| event.encode_to_vec()).collect();
     if encoded.iter().map(Vec::len).sum::<usize>() > limit {

@@ -10,7 +10,7 @@ mod publisher;
 mod raw_service;
 mod reader;
 mod status;
-mod time;
+pub(crate) mod time;
 mod wire;
 
 use axum::{

@@ -33,5 +33,4 @@ pub use self::{
     read::{EventPage, EventPages, EventReader, ReadLimits, ReadQuery, ReadRejection},
     rejection::Rejection,
     session::PublishSession,
-    validation::{ID_BYTES_MAX, SOURCE_BYTES_MAX},
 };

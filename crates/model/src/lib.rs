@@ -22,4 +22,4 @@ pub use position::{Offset, Timestamp};
 pub use schema::Compatibility;
 pub use sid::{AccountId, KeyId, RedriveId, SidError, SinkId, SubscriptionId, parse_lower_hex};
 pub use sink::{AccountKeys, DeliveryProfile, DeliverySettings, Secret, Sink, SinkConfig};
-pub use subscription::{EarlierSink, StartAt, SubscribedType, Subscription};
+pub use subscription::{EarlierSink, StartAt, SubscribedType, Subscription, matches_type, wildcard_prefix};

@@ -60,15 +60,26 @@ impl SubscribedType {
     /// Returns the wildcard's prefix, such as `com.acme.`, or `None` for an exact type name.
     #[must_use]
     pub fn prefix(&self) -> Option<&str> {
-        let prefix = self.event_type.strip_suffix('*')?;
-        (prefix.is_empty() || prefix.ends_with('.')).then_some(prefix)
+        wildcard_prefix(&self.event_type)
     }
 
     /// Returns true if this selector matches the event type.
     #[must_use]
     pub fn chooses(&self, event_type: &str) -> bool {
-        self.prefix().map_or(self.event_type == event_type, |prefix| event_type.starts_with(prefix))
+        matches_type(&self.event_type, event_type)
     }
+}
+
+/// Returns the prefix of a wildcard such as `com.acme.*` or `*`, or `None` if `pattern` is not a wildcard.
+#[must_use]
+pub fn wildcard_prefix(pattern: &str) -> Option<&str> {
+    pattern.strip_suffix('*').filter(|prefix| prefix.is_empty() || prefix.ends_with('.'))
+}
+
+/// Returns true if `pattern`, which is a type name or a wildcard, matches the event type.
+#[must_use]
+pub fn matches_type(pattern: &str, event_type: &str) -> bool {
+    wildcard_prefix(pattern).map_or(pattern == event_type, |prefix| event_type.starts_with(prefix))
 }
 
 /// Where a subscription or a read starts. Each partition resolves it to an offset.

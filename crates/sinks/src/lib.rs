@@ -1,7 +1,7 @@
 //! Event destinations, with one module for each sink kind. Each call makes one delivery attempt and returns one outcome
 //! per event.
 //!
-//! This crate owns the CloudEvents JSON encoding, request signing and the egress policy. It never retries, waits only
+//! This crate owns request signing and the egress policy. It never retries, waits only
 //! for its own attempt, and retains no events. Scheduling, ordering and dead letters belong to the `delivery` crate.
 
 mod factory;

@@ -1,34 +1,35 @@
-//! The webhook sink, which sends signed CloudEvents as JSON over HTTP/1.1.
+//! The webhook sink, which sends signed CloudEvents over HTTP/1.1.
 
 mod certificates;
+mod format;
 mod headers;
 mod query;
 mod settings;
 mod signature;
 mod template;
 
-use bytes::Bytes;
 use fanfare_model::Timestamp;
 use fanfare_proto::v1::WebhookSink;
 
 pub(crate) use self::signature::message_id;
-use self::template::RequestTemplate;
+use self::{
+    format::{BATCH_BYTES_MAX, Content, Format},
+    template::RequestTemplate,
+};
 use crate::{
-    AttemptFuture, Capabilities, ConfigError, Delivery, Failure, MaySend, Outcome, Sink,
-    cloudevent::{OVERHEAD_BYTES, write_json},
-    http_client::HttpClient,
+    AttemptFuture, Capabilities, ConfigError, Delivery, MaySend, Outcome, Sink, http_client::HttpClient,
     kind::BuildContext,
 };
 
-const BATCH_BYTES_MAX: usize = 1 << 20;
 const EVENT_BYTES_MAX: usize = 4 << 20;
 
 /// One destination and its connections.
 pub(crate) struct Webhook {
     template: RequestTemplate,
     client: HttpClient,
-    /// The maximum batch size, or `None` if batching is disabled.
-    batch_events_max: Option<usize>,
+    format: Format,
+    /// The maximum number of events per request.
+    batch_events_max: usize,
     /// When the client certificate expires, if there is one.
     certificate_expires: Option<Timestamp>,
 }
@@ -40,67 +41,35 @@ impl Webhook {
         Ok(Self {
             client: context.http_client(template.origin(), credentials),
             template,
-            batch_events_max: config.batch_events.then_some(config.batch_events_max as usize),
+            format: Format::of(config)?,
+            batch_events_max: if config.batch_events { config.batch_events_max as usize } else { 1 },
             certificate_expires: certificates::expiry(config)?,
         })
     }
 
-    async fn attempt_one(&self, delivery: &Delivery, may_send: &MaySend<'_>) -> Outcome {
-        let mut body = Vec::with_capacity(delivery.bytes.len() + OVERHEAD_BYTES);
-        let encoded = write_json(&mut body, delivery).map_err(Failure::from).and_then(|event| {
-            let payload = if self.template.is_get() { query::of_json(&body)? } else { body };
-            Ok((signature::message_id(&event), payload))
-        });
-        match encoded {
-            Ok((id, payload)) => self.request(&id, payload, may_send).await,
-            Err(why) => Outcome::Rejected { why },
-        }
-    }
-
-    /// Sends a batch. An event that cannot be encoded is rejected individually, and the others share the request's
-    /// outcome.
-    async fn attempt_batch(&self, deliveries: &[Delivery], may_send: &MaySend<'_>) -> Vec<Outcome> {
-        let stored_bytes: usize =
-            deliveries.iter().map(|delivery| delivery.bytes.len() + OVERHEAD_BYTES).sum();
-        let mut body = Vec::with_capacity(stored_bytes);
-        let mut identities = Vec::with_capacity(deliveries.len());
-        let mut rejections = Vec::new();
-        for (index, delivery) in deliveries.iter().enumerate() {
-            let start = body.len();
-            body.push(if start == 0 { b'[' } else { b',' });
-            match write_json(&mut body, delivery) {
-                Ok(event) => identities.extend(signature::identity(&event)),
-                Err(error) => {
-                    body.truncate(start);
-                    rejections.push((index, Outcome::Rejected { why: error.into() }));
-                }
-            }
-        }
-        if identities.is_empty() {
-            return rejections.into_iter().map(|(_, outcome)| outcome).collect();
-        }
-        body.push(b']');
-        let outcome = self.request(&signature::batch_id(&identities), body, may_send).await;
-        let mut outcomes = vec![outcome; deliveries.len()];
-        for (index, rejection) in rejections {
-            outcomes[index] = rejection;
+    /// Makes one request. The events that it contains share its outcome.
+    async fn send(&self, events: &[Delivery], may_send: &MaySend<'_>) -> Vec<Outcome> {
+        let (content, mut outcomes) = self.format.encode(events);
+        if let Some(content) = content {
+            let shared = self.request(&content, may_send).await;
+            let sent = outcomes.iter_mut().filter(|outcome| **outcome == Outcome::OK);
+            sent.for_each(|outcome| outcome.clone_from(&shared));
         }
         outcomes
     }
 
-    async fn request(&self, message_id: &str, body: Vec<u8>, may_send: &MaySend<'_>) -> Outcome {
+    async fn request(&self, content: &Content, may_send: &MaySend<'_>) -> Outcome {
         if let Some(why) = certificates::expired(self.certificate_expires, self.client.clock.unix_ms()) {
             return Outcome::SinkDown { after: None, why };
         }
-        let body = Bytes::from(body);
-        self.client.send(|now| self.template.request(message_id, body.clone(), now), may_send).await
+        self.client.send(|now| self.template.request(content, now), may_send).await
     }
 }
 
 impl Sink for Webhook {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
-            batch_events_max: self.batch_events_max.unwrap_or(1),
+            batch_events_max: self.batch_events_max,
             batch_bytes_max: BATCH_BYTES_MAX,
             event_bytes_max: EVENT_BYTES_MAX,
             keeps_key_order_in_batch: true,
@@ -110,12 +79,9 @@ impl Sink for Webhook {
 
     fn attempt<'a>(&'a self, events: Vec<Delivery>, may_send: &'a MaySend<'a>) -> AttemptFuture<'a> {
         Box::pin(async move {
-            if self.batch_events_max.is_some() {
-                return self.attempt_batch(&events, may_send).await;
-            }
             let mut outcomes = Vec::with_capacity(events.len());
-            for delivery in &events {
-                outcomes.push(self.attempt_one(delivery, may_send).await);
+            for batch in events.chunks(self.batch_events_max) {
+                outcomes.extend(self.send(batch, may_send).await);
             }
             outcomes
         })

@@ -1,18 +1,16 @@
-//! Parses CloudEvents from JSON.
+//! Parses CloudEvents from JSON. This only converts an event. [`Envelope`](super::Envelope) validates it afterwards.
 
 use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use fanfare_model::is_json_content;
 use fanfare_proto::cloudevents::v1::{
     CloudEvent,
     cloud_event::{CloudEventAttributeValue, Data, cloud_event_attribute_value::Attr},
 };
 use serde_json::value::RawValue;
 
-use super::has_json_data;
-use crate::{FieldError, join};
-
-pub(crate) const TIMESTAMP_FORMAT: &str = "an RFC 3339 timestamp, such as \"2026-01-31T12:00:00Z\"";
+use crate::{FieldError, join, object::members, time};
 
 /// Parses a JSON array of events. Errors name the events `events[0]`, `events[1]` and so on.
 ///
@@ -28,65 +26,82 @@ pub fn parse_batch(json: &[u8]) -> Result<Vec<CloudEvent>, FieldError> {
 /// Parses one event. `path` names the event in errors, and is empty if the event is the whole request body.
 ///
 /// # Errors
-/// If the JSON is not an object, or a member has the wrong type. Required attributes are checked later, by ingest.
+/// If the JSON is not an object, or a member is repeated or has the wrong type.
 pub fn parse(json: &[u8], path: &str) -> Result<CloudEvent, FieldError> {
-    let mut members: BTreeMap<String, &RawValue> = serde_json::from_slice(json).map_err(|error| {
+    let listed = members::<String>(json).map_err(|error| {
         FieldError::new(
             if path.is_empty() { "body" } else { path },
             format!("is not a JSON CloudEvent: {error}"),
         )
     })?;
-    let invalid = |name: &str, problem: &str| FieldError::new(&join(path, name), problem);
-    let mut event = CloudEvent::default();
-    let data = (members.remove("data"), members.remove("data_base64"));
-    for (name, raw) in members {
-        let result = match raw.get() {
-            "null" => Ok(()),
-            "true" | "false" => set_attribute(&mut event, &name, Attr::CeBoolean(raw.get() == "true")),
-            other => match (serde_json::from_str(other), other.parse()) {
-                (Ok(text), _) => set_text_attribute(&mut event, &name, text),
-                (_, Ok(number)) => set_attribute(&mut event, &name, Attr::CeInteger(number)),
-                _ => Err(FieldError::new(&name, "must be a string, a boolean or a 32-bit integer")),
-            },
-        };
-        result.map_err(|error| invalid(&name, &error.problem))?;
+    event(listed).map_err(|error| FieldError::new(&join(path, &error.field), error.problem))
+}
+
+fn event(listed: Vec<(String, &RawValue)>) -> Result<CloudEvent, FieldError> {
+    let mut members = BTreeMap::new();
+    for (name, raw) in listed {
+        if members.contains_key(&name) {
+            return Err(FieldError::new(&name, "appears more than once: send it once"));
+        }
+        members.insert(name, raw.get());
     }
-    event.data = match data {
-        (Some(_), Some(_)) => {
-            return Err(invalid("data_base64", "cannot be combined with data: send only one of them"));
+    let (data, base64) = (members.remove("data"), members.remove("data_base64"));
+    let mut event = CloudEvent::default();
+    for (name, json) in members {
+        match json {
+            "null" => {}
+            "true" | "false" => set_attribute(&mut event, &name, Attr::CeBoolean(json == "true"))?,
+            _ if json.starts_with('"') => set_text_attribute(&mut event, &name, string(&name, json)?)?,
+            _ => {
+                let invalid = |_| FieldError::new(&name, "must be a string, a boolean or a 32-bit integer");
+                set_attribute(&mut event, &name, Attr::CeInteger(json.parse().map_err(invalid)?))?;
+            }
         }
-        (Some(raw), None) => Some(Data::TextData(data_text(raw, &event))).filter(|_| raw.get() != "null"),
-        (None, Some(raw)) => {
-            let bytes =
-                serde_json::from_str::<String>(raw.get()).ok().and_then(|text| STANDARD.decode(text).ok());
-            Some(Data::BinaryData(
-                bytes.ok_or_else(|| invalid("data_base64", "must be a base64 string"))?.into(),
-            ))
-        }
-        (None, None) => None,
-    };
+    }
+    event.data = parse_data(data, base64, is_json_content(content_type(&event)))?;
     Ok(event)
 }
 
+/// Converts the members `data` and `data_base64`. `null` means absent, except as JSON data, where it is a value.
+fn parse_data(data: Option<&str>, base64: Option<&str>, is_json: bool) -> Result<Option<Data>, FieldError> {
+    match (data, base64.filter(|json| *json != "null")) {
+        (None | Some("null"), Some(json)) => {
+            let bytes = string("data_base64", json).ok().and_then(|text| STANDARD.decode(text).ok());
+            let bytes = bytes.ok_or_else(|| FieldError::new("data_base64", "must be a base64 string"))?;
+            Ok(Some(Data::BinaryData(bytes.into())))
+        }
+        (Some(_), Some(_)) => {
+            Err(FieldError::new("data_base64", "cannot be combined with data: send only one of them"))
+        }
+        (Some(json), None) if is_json => Ok(Some(Data::TextData(json.to_owned()))),
+        (None | Some("null"), None) => Ok(None),
+        (Some(json), None) if json.starts_with('"') => Ok(Some(Data::TextData(string("data", json)?))),
+        (Some(_), None) => Err(FieldError::new("data", "must be a string unless datacontenttype is JSON")),
+    }
+}
+
+/// Decodes a well-formed JSON string.
+fn string(name: &str, json: &str) -> Result<String, FieldError> {
+    let problem = "contains an unpaired surrogate, such as half of an emoji: send valid Unicode";
+    serde_json::from_str(json).map_err(|_| FieldError::new(name, problem))
+}
+
+/// Returns `datacontenttype`, unless it is missing or empty.
+pub(super) fn content_type(event: &CloudEvent) -> Option<&str> {
+    match &event.attributes.get("datacontenttype")?.attr {
+        Some(Attr::CeString(text)) if !text.is_empty() => Some(text),
+        _ => None,
+    }
+}
+
 /// Sets an attribute that arrived as text. `time` is stored as a timestamp, and all others as strings.
-///
-/// # Errors
-/// If `time` is not a timestamp.
-pub fn set_text_attribute(event: &mut CloudEvent, name: &str, text: String) -> Result<(), FieldError> {
+pub(super) fn set_text_attribute(event: &mut CloudEvent, name: &str, text: String) -> Result<(), FieldError> {
     if name != "time" {
         return set_attribute(event, name, Attr::CeString(text));
     }
     let time =
-        parse_timestamp(&text).ok_or_else(|| FieldError::new(name, format!("must be {TIMESTAMP_FORMAT}")))?;
+        time::parse(&text).ok_or_else(|| FieldError::new(name, format!("must be {}", time::EXPECTED)))?;
     set_attribute(event, name, Attr::CeTimestamp(time))
-}
-
-pub(crate) fn parse_timestamp(text: &str) -> Option<prost_types::Timestamp> {
-    let time: jiff::Timestamp = text.parse().ok()?;
-    let mut time = prost_types::Timestamp { seconds: time.as_second(), nanos: time.subsec_nanosecond() };
-    // Before 1970 jiff's fraction is negative, which protobuf does not allow.
-    time.normalize();
-    Some(time)
 }
 
 fn set_attribute(event: &mut CloudEvent, name: &str, attribute: Attr) -> Result<(), FieldError> {
@@ -103,10 +118,4 @@ fn set_attribute(event: &mut CloudEvent, name: &str, attribute: Attr) -> Result<
     let Attr::CeString(text) = attribute else { return Err(FieldError::new(name, "must be a string")) };
     *required = text;
     Ok(())
-}
-
-/// Returns JSON data exactly as it was sent. Data of any other media type arrives as a JSON string, which is unquoted.
-fn data_text(raw: &RawValue, event: &CloudEvent) -> String {
-    let unquoted = if has_json_data(event) { None } else { serde_json::from_str(raw.get()).ok() };
-    unquoted.unwrap_or_else(|| raw.get().to_owned())
 }

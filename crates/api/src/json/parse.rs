@@ -2,18 +2,15 @@
 //!
 //! Values stay unparsed until their field is known, so the descriptors bound the recursion depth, not the input.
 
-use std::{collections::BTreeSet, fmt};
+use std::collections::BTreeSet;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, Value};
-use serde::{
-    Deserialize, Deserializer,
-    de::{MapAccess, Visitor},
-};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::{CLOUD_EVENT, DURATION, TIMESTAMP};
-use crate::{ApiMessage, FieldError, FieldExt, cloud_event, descriptors::field_named, join};
+use crate::{ApiMessage, FieldError, FieldExt, cloud_event, descriptors::field_named, join, object, time};
 
 /// The most items in an array or members in an object. Bounds the memory that a small document can expand to.
 const ITEMS_MAX: usize = 10_000;
@@ -158,8 +155,8 @@ impl Parser {
             }
             Kind::Message(descriptor) => Value::Message(match descriptor.full_name() {
                 TIMESTAMP => text()
-                    .and_then(|text| cloud_event::parse_timestamp(&text))
-                    .ok_or_else(|| invalid(cloud_event::TIMESTAMP_FORMAT))?
+                    .and_then(|text| time::parse(&text))
+                    .ok_or_else(|| invalid(time::EXPECTED))?
                     .to_dynamic(),
                 DURATION => text()
                     .filter(|text| text.is_ascii())
@@ -199,22 +196,9 @@ fn unknown_field(descriptor: &MessageDescriptor, name: &str, path: &str) -> Fiel
 
 /// Returns the members of an object in document order, including duplicates.
 fn members<'a>(raw: &'a RawValue, path: &str) -> Result<Vec<(String, &'a RawValue)>, FieldError> {
-    struct Members;
-
-    impl<'de> Visitor<'de> for Members {
-        type Value = Vec<(String, &'de RawValue)>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("an object")
-        }
-
-        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-            std::iter::from_fn(|| map.next_entry().transpose()).collect()
-        }
-    }
-
     let path = if path.is_empty() { BODY } else { path };
-    let members = raw.deserialize_map(Members).map_err(|_| FieldError::new(path, "must be an object"))?;
+    let members =
+        object::members(raw.get().as_bytes()).map_err(|_| FieldError::new(path, "must be an object"))?;
     check_length(members.len(), path)?;
     Ok(members)
 }

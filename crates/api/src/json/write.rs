@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use prost::Message;
 use prost_reflect::{DynamicMessage, FieldDescriptor, ReflectMessage, Value};
 use serde::{Serialize, Serializer};
 
 use super::{CLOUD_EVENT, DURATION, TIMESTAMP};
 use crate::{
     ApiMessage, FieldExt,
-    cloud_event::{CloudEventJson, single_line_json, timestamp_text},
+    cloud_event::{message_json, single_line_json},
 };
 
 /// A message that serializes as JSON, with its fields in order of field number. The output has no line breaks.
@@ -50,9 +51,9 @@ impl Serialize for MessageJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let (message, descriptor) = (self.0, self.0.descriptor());
         match descriptor.full_name() {
-            TIMESTAMP => serializer.serialize_str(&timestamp_text(&ApiMessage::from_dynamic(message))),
+            TIMESTAMP => serializer.collect_str(&prost_types::Timestamp::from_dynamic(message)),
             DURATION => serializer.collect_str(&prost_types::Duration::from_dynamic(message)),
-            CLOUD_EVENT => CloudEventJson(&ApiMessage::from_dynamic(message)).serialize(serializer),
+            CLOUD_EVENT => message_json(&message.encode_to_vec()).serialize(serializer),
             _ => {
                 let is_written = |field: &FieldDescriptor| {
                     if message.has_field(field) { !field.is_input_only() } else { is_always_written(field) }

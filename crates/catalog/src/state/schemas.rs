@@ -15,7 +15,7 @@ const VERSIONS_MAX: u64 = 100;
 impl Draft<'_> {
     pub(super) fn new_schema(&self, id: String, settings: SchemaSettings, document: String) -> Schema {
         let (created, revision) = (self.now, self.revision());
-        let versions = vec![SchemaVersion { document: document.into(), created }];
+        let versions = vec![SchemaVersion::new(document.into(), created)];
         let SchemaSettings { description, compatibility } = settings;
         Schema { id, description, compatibility, versions, created, revision }
     }
@@ -47,7 +47,7 @@ impl Draft<'_> {
         check_revision(KIND, &id, self.expected_revision, schema.revision)?;
         check_limit(ObjectKind::SchemaVersion, schema.versions.len(), VERSIONS_MAX)?;
         self.check_document(account, &document)?;
-        schema.versions.push(SchemaVersion { document: document.into(), created: self.now });
+        schema.versions.push(SchemaVersion::new(document.into(), self.now));
         schema.revision = self.revision();
         let number = schema.latest_version();
         match self.put_schema(account, schema)? {

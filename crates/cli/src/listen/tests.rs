@@ -84,12 +84,12 @@ async fn forwarding_signs_the_event_and_returns_the_status() {
     let (target, mut requests) = receiver(503).await;
     let secret = Secret::random();
     let forwarder = Forwarder::new(target, secret.clone()).unwrap();
-    let body = serde_json::to_vec(&CloudEventJson(&event())).unwrap();
+    let body = to_json(&event()).into_bytes();
     assert_eq!(forwarder.forward("e1", body.clone()).await, Ok(503));
     let (headers, received) = requests.recv().await.unwrap();
     assert_eq!(received, body);
     assert!(received.ends_with(b"\"data\":{\"total\": 1.50}}"));
-    assert_eq!(headers["content-type"], "application/cloudevents+json; charset=utf-8");
+    assert_eq!(headers["content-type"], "application/json");
     assert_eq!(headers["webhook-id"], "e1");
     let seconds: i64 = headers["webhook-timestamp"].to_str().unwrap().parse().unwrap();
     assert_eq!(headers["webhook-signature"], secret.sign("e1", seconds, &body).as_str());

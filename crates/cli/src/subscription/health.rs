@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anstyle::AnsiColor;
-use fanfare_client::{Client, time};
+use fanfare_client::Client;
 use fanfare_proto::v1::{self, DeliveryState};
 use jiff::Timestamp;
 use tonic::Status;
@@ -211,7 +211,7 @@ pub(super) fn expiry(stats: &v1::SubscriptionStats, now: Timestamp) -> String {
         Some(until) => format!(
             "the oldest event expires in {} (at {}), or sooner if the log reaches storage.retention_bytes",
             span(until.unsigned_abs()),
-            time::text(loss)
+            stats.first_loss_time.unwrap_or_default()
         ),
     }
 }

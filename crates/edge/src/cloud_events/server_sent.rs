@@ -16,13 +16,13 @@ use axum::{
 };
 use fanfare_control::{Delivery, event_json};
 use fanfare_ingest::{EventPage, ReadQuery, StoredEvent};
-use fanfare_model::{Offset, StartAt, Timestamp};
+use fanfare_model::{Offset, StartAt, wildcard_prefix};
 use futures_util::{StreamExt, stream};
-use http::{header, request::Parts};
+use http::request::Parts;
 use url::form_urlencoded;
 
 use super::EventGateway;
-use crate::{auth::StreamCaller, problem::Problem};
+use crate::{auth::StreamCaller, grpc::time::from_api, problem::Problem};
 
 /// The gRPC method whose permission reading requires.
 const METHOD: &str = "/fanfare.v1.ReaderService/ReadEvents";
@@ -34,7 +34,8 @@ pub(super) async fn read(
     let StreamCaller { tenant, key_end } =
         gateway.gate.admit(METHOD, &parts.headers).await?.stream_caller()?;
     let query = query(&parts)?;
-    for name in &query.types {
+    query.check_types("type")?;
+    for name in query.types.iter().filter(|name| wildcard_prefix(name).is_none()) {
         gateway.control.event_type(tenant, name)?;
     }
     let pages = gateway.reader.open(tenant, query).await?;
@@ -50,7 +51,9 @@ pub(super) async fn read(
             Err(problem) => (problem_message(&problem) + "\n", None),
         })
     });
-    let headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-store")];
+    // Without the last header, nginx holds messages until its buffer is full.
+    let headers =
+        [("content-type", "text/event-stream"), ("cache-control", "no-store"), ("x-accel-buffering", "no")];
     Ok((headers, Body::from_stream(messages.map(Ok::<_, Infallible>))).into_response())
 }
 
@@ -84,11 +87,11 @@ fn query(parts: &Parts) -> Result<ReadQuery, Problem> {
 }
 
 fn start(text: &str) -> Option<StartAt> {
-    match (text, text.parse::<jiff::Timestamp>()) {
+    match (text, fanfare_api::time::parse(text)) {
         ("latest", _) => Some(StartAt::Next),
         ("earliest", _) => Some(StartAt::Earliest),
-        (_, Ok(time)) => Some(StartAt::Time(Timestamp(time.as_millisecond().try_into().ok()?))),
-        (_, Err(_)) => positions(text),
+        (_, Some(time)) => from_api("from", time).ok().map(StartAt::Time),
+        (_, None) => positions(text),
     }
 }
 

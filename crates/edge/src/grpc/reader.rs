@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use fanfare_ingest::{EventPage, EventReader, ID_BYTES_MAX, ReadQuery, SOURCE_BYTES_MAX, StoredEvent};
+use fanfare_api::cloud_event::{ID_BYTES_MAX, SOURCE_BYTES_MAX};
+use fanfare_ingest::{EventPage, EventReader, ReadQuery, StoredEvent};
 use fanfare_proto::v1::{GetEventRequest, ReadEventsRequest};
 use futures_util::{Stream, stream};
 use tonic::{
@@ -22,8 +23,6 @@ use crate::{
     auth::{StreamCaller, stream_caller, tenant},
     problem::{Condition, Problem},
 };
-
-const TYPES_MAX: usize = 100;
 
 #[derive(Clone)]
 pub(super) struct Reader {
@@ -112,18 +111,15 @@ impl RawMethods for Reader {
 }
 
 fn query(request: ReadEventsRequest) -> Result<ReadQuery, Problem> {
-    if request.types.len() > TYPES_MAX {
-        let message =
-            format!("at most {TYPES_MAX} types are allowed: list fewer, or omit them to read all types");
-        return Err(Problem::request(Condition::RequestInvalid, "types", message));
-    }
-    Ok(ReadQuery {
+    let query = ReadQuery {
         partition: request.partition,
         start: position::start_from_api(request.start)?,
         follow: request.follow,
         types: BTreeSet::from_iter(request.types),
         limit: (request.limit > 0).then_some(request.limit),
-    })
+    };
+    query.check_types("types")?;
+    Ok(query)
 }
 
 fn response(page: EventPage) -> wire::ReadEventsResponse {

@@ -13,7 +13,7 @@ pub(super) fn to_api(time: Timestamp) -> prost_types::Timestamp {
 
 /// Rounds up to milliseconds, the precision of event times, so that no event before `time` is included. Times before
 /// 1970 are clamped. Fails if the nanoseconds are out of range.
-pub(super) fn from_api(field: &'static str, time: prost_types::Timestamp) -> Result<Timestamp, Problem> {
+pub(crate) fn from_api(field: &'static str, time: prost_types::Timestamp) -> Result<Timestamp, Problem> {
     let nanos = u64::try_from(time.nanos).ok().filter(|nanos| *nanos < 1_000_000_000);
     let nanos = nanos.ok_or_else(|| Problem::field(field, "nanos must be between 0 and 999999999"))?;
     let seconds = u64::try_from(time.seconds).unwrap_or(0);

@@ -104,6 +104,28 @@ async fn batch_reports_every_outcome_and_can_be_resent() {
 }
 
 #[tokio::test]
+async fn a_retry_of_an_event_with_many_attributes_is_a_duplicate() {
+    let node = Node::new().await;
+    let key = node.caller("acme").await.key;
+    let event =
+        r#"{"specversion":"1.0","id":"1","source":"/shop","type":"paid","a":1,"b":2,"c":3,"d":4,"e":5}"#;
+    for attempt in 0..5 {
+        for line in ["POST /events", "POST /api/v1/events"] {
+            let response = node.http(&key, line, &[STRUCTURED], event).await;
+            assert_eq!(response.status, 200, "attempt {attempt}: {response:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_webhook_handshake_allows_any_sender() {
+    let node = Node::new().await;
+    let response =
+        node.http("", "OPTIONS /events", &[("webhook-request-origin", "sender.example")], "").await;
+    assert_eq!((response.status, response.headers["webhook-allowed-origin"].as_bytes()), (200, &b"*"[..]));
+}
+
+#[tokio::test]
 async fn invalid_request_names_field_and_stores_nothing() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
@@ -181,6 +203,12 @@ async fn server_sent_events_resume_after_last_id_and_end_on_revocation() {
     assert!(events.len() == 1 && events[0]["id"] == "2" && read.ends_with("id: 0@2\n\n"), "{read}");
     assert_eq!(open(&caller.key, "from=soon").await.status(), StatusCode::BAD_REQUEST);
     assert_eq!(open(&caller.key, "type=never").await.status(), StatusCode::NOT_FOUND);
+    assert_eq!(open(&caller.key, "type=pa*").await.status(), StatusCode::BAD_REQUEST);
+    for (wildcard, count) in [("*", 1), ("order.*", 0)] {
+        let response = open(&caller.key, &format!("type={wildcard}&follow=false")).await;
+        assert_eq!(response.headers()["x-accel-buffering"], "no");
+        assert_eq!(text(response).await.matches("data: ").count(), count);
+    }
     let publisher = new_key(&node.catalog, caller.tenant.account(), fanfare_catalog::Role::Publisher).await;
     assert_eq!(open(&publisher, "").await.status(), StatusCode::FORBIDDEN);
     let following = open(&caller.key, "").await;

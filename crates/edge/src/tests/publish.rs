@@ -63,6 +63,8 @@ async fn invalid_events_are_rejected_with_code_reason_and_field() {
         ("id", event("a\nb"), invalid),
         ("source", CloudEvent { source: String::new(), ..event("e") }, invalid),
         ("source", CloudEvent { source: long(513), ..event("e") }, invalid),
+        ("source", CloudEvent { source: "my service".to_owned(), ..event("e") }, invalid),
+        ("data", json(event("e"), "{oops"), invalid),
         ("spec_version", CloudEvent { spec_version: String::new(), ..event("e") }, invalid),
         ("spec_version", CloudEvent { spec_version: "0.3".to_owned(), ..event("e") }, invalid),
         ("type", CloudEvent { r#type: String::new(), ..event("e") }, invalid),
@@ -220,6 +222,41 @@ async fn data_is_validated_against_the_version_that_the_event_names() {
 }
 
 #[tokio::test]
+async fn dataschema_can_be_the_id_or_the_link_of_a_version() {
+    let node = Node::new().await;
+    let caller = node.caller("acme").await;
+    let document =
+        |id: &str, number: u32| format!(r#"{{"$id": "https://e.example/{id}", "const": {number}}}"#);
+    node.catalog.create_schema(caller.tenant, "Order", "", &document("Order/3", 1)).await.unwrap();
+    for number in [2, 3] {
+        node.catalog
+            .create_schema_version(caller.tenant, "Order", &document("order.json#", number))
+            .await
+            .unwrap();
+    }
+    node.event_type(&caller, "order", Some("Order"), EventTypeStatus::Available).await;
+    let order =
+        |uri: &str| with(CloudEvent { r#type: "order".to_owned(), ..event(uri) }, "dataschema", text(uri));
+    for (uri, version) in [
+        ("https://e.example/Order/3", "1"),
+        ("https://e.example/order.json", "3"),
+        ("https://node.test/schemas/AC1/Order/2", "2"),
+        ("https://events-schemas.twilio.com/Order/1.json", "1"),
+    ] {
+        publish(&caller, json(order(uri), version)).await.expect(uri);
+    }
+    for uri in ["https://e.example/Order/4", "https://e.example/Other/1"] {
+        assert_eq!(
+            summary(&publish(&caller, json(order(uri), "1")).await.unwrap_err()).1,
+            "DATASCHEMA_UNKNOWN"
+        );
+    }
+    let undeclared =
+        CloudEvent { data: Some(Data::BinaryData("1".into())), ..order("urn:fanfare:schema:Order:1") };
+    assert_eq!(fields(&publish(&caller, undeclared).await.unwrap_err()), ["datacontenttype"]);
+}
+
+#[tokio::test]
 async fn violations_at_long_pointers_fit_into_the_status() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
@@ -304,13 +341,13 @@ async fn oversized_request_errors_state_the_limit() {
 
 #[tokio::test]
 async fn publishes_beyond_the_inflight_bytes_are_overloaded() {
-    let one = Bytes::from(json(event("big"), &"x".repeat(6000)).encode_to_vec());
+    let one = Bytes::from(json(event("big"), &"1".repeat(6000)).encode_to_vec());
     let limit = u32::try_from(one.len()).unwrap() * 4;
     // The share of one account fits two of these events.
     let node = Node::with(IngestLimits { inflight_bytes_max: limit, ..LIMITS }).await;
     let caller = node.caller("acme").await;
     let publishes = (0..10).map(|nth| {
-        let bytes = json(event(&format!("{nth:03}")), &"x".repeat(6000)).encode_to_vec();
+        let bytes = json(event(&format!("{nth:03}")), &"1".repeat(6000)).encode_to_vec();
         let (node, caller) = (&node, &caller);
         async move { node.ingest.publish(caller.tenant, [&bytes[..]].into_iter()).await }
     });

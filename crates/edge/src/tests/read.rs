@@ -182,6 +182,23 @@ async fn a_read_of_types_skips_other_types() {
 }
 
 #[tokio::test]
+async fn a_wildcard_matches_whole_segments() {
+    let node = Node::new().await;
+    let caller = node.caller("acme").await;
+    for name in ["order", "order.paid", "order.line.added", "orders.paid"] {
+        node.event_type(&caller, name, None, EventTypeStatus::Available).await;
+        publish(&caller, vec![CloudEvent { r#type: name.to_owned(), ..event(name) }]).await;
+    }
+    let of =
+        |pattern: &str| ReadEventsRequest { types: vec![pattern.to_owned()], ..from(Start::Earliest(())) };
+    assert_eq!(ids(&read(&caller, of("order.*")).await), ["order.paid", "order.line.added"]);
+    assert_eq!(read(&caller, of("*")).await.len(), 4);
+    for malformed in ["order*", "*.paid", "*.*"] {
+        assert_eq!(fields(&open(&caller, of(malformed)).await.unwrap_err()), ["types"], "{malformed}");
+    }
+}
+
+#[tokio::test]
 async fn an_account_reads_only_its_own_events() {
     let node = Node::new().await;
     let mut callers = Vec::new();

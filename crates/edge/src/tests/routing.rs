@@ -28,7 +28,7 @@ async fn an_unknown_path_returns_404_with_or_without_a_key() {
 async fn a_wrong_method_returns_405_and_lists_the_allowed_ones() {
     let node = Node::new().await;
     for (line, allowed) in [
-        ("PUT /events", "POST,GET,HEAD"),
+        ("PUT /events", "POST,GET,HEAD,OPTIONS"),
         ("PUT /api/v1/sinks/DG1", "GET,HEAD,PATCH,DELETE"),
         ("GET /api/v1/sinks/DG1/test", "POST"),
         ("PUT /v1/Sinks", "GET,HEAD,POST"),

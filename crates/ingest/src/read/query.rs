@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use fanfare_model::{Event, PartitionId, StartAt};
+use fanfare_api::FieldError;
+use fanfare_model::{Event, PartitionId, StartAt, matches_type, wildcard_prefix};
 use fanfare_partition::{ReadError, StoredEvent};
+
+const TYPES_MAX: usize = 100;
 
 /// A query for committed events.
 #[derive(Clone, Debug)]
@@ -13,7 +16,7 @@ pub struct ReadQuery {
     pub start: StartAt,
     /// Whether to wait for new events after reaching the end.
     pub follow: bool,
-    /// The event types to return. An empty set matches all types.
+    /// The event types and wildcards to return. An empty set matches all types.
     pub types: BTreeSet<String>,
     /// The maximum number of events, or `None` for no limit.
     pub limit: Option<u64>,
@@ -42,9 +45,26 @@ pub enum ReadRejection {
 }
 
 impl ReadQuery {
+    /// Validates [`Self::types`]. `field` is its name in the request.
+    ///
+    /// # Errors
+    /// If there are too many types, or a wildcard is malformed.
+    pub fn check_types(&self, field: &str) -> Result<(), FieldError> {
+        let is_malformed = |pattern: &String| wildcard_prefix(pattern).unwrap_or(pattern).contains('*');
+        let problem = if self.types.len() > TYPES_MAX {
+            format!("has more than {TYPES_MAX} types: list fewer, or use a wildcard such as com.acme.*")
+        } else if self.types.iter().any(is_malformed) {
+            "has a malformed wildcard: use * alone or after a period, as in com.acme.*".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(FieldError::new(field, problem))
+    }
+
     pub(super) fn matches(&self, event: &StoredEvent) -> bool {
         self.types.is_empty()
-            || Event::type_of(&event.bytes).is_ok_and(|event_type| self.types.contains(event_type))
+            || Event::type_of(&event.bytes)
+                .is_ok_and(|event_type| self.types.iter().any(|pattern| matches_type(pattern, event_type)))
     }
 
     /// Counts one event against the limit and returns `true` if the limit is reached.

@@ -112,7 +112,7 @@ async fn each_record_has_its_own_outcome_by_position() {
     .await;
     let sink = sink(&config(&format!("http://{}", service.address())), &dev());
     let unencodable = EventBuilder::new("bad", "/orders", "t").text("Upper", "x").delivery();
-    let huge = EventBuilder::new("huge", "/orders", "t").data_text(&"x".repeat(RECORD_BYTES_MAX)).delivery();
+    let huge = EventBuilder::new("huge", "/orders", "t").data_text(&"1".repeat(RECORD_BYTES_MAX)).delivery();
     let events = vec![delivery(1), unencodable, delivery(2), huge, delivery(3), delivery(4)];
     let outcomes = sink.attempt(events, &always).await;
     assert_eq!(

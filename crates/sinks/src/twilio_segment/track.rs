@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use fanfare_api::object;
 use serde::Serialize;
-use serde_json::{Value, value::RawValue};
+use serde_json::value::RawValue;
 
 use crate::{Delivery, Failure, cloudevent::write_json, webhook::message_id};
 
@@ -49,7 +50,7 @@ pub(super) fn encode(delivery: &Delivery, user_id_pointer: Option<&str>) -> Resu
     let event = write_json(&mut json, delivery)?;
     let mut members: JsonMembers<'_> =
         serde_json::from_slice(&json).map_err(|error| encoding_failure(&error.to_string()))?;
-    let properties = members.remove("data");
+    let properties = members.remove("data").filter(|data| data.get() != "null");
     if members.contains_key("data_base64") || properties.is_some_and(|data| !data.get().starts_with('{')) {
         return Err(encoding_failure("the event data must be a JSON object to be sent as Track properties"));
     }
@@ -81,12 +82,26 @@ pub(super) fn encode(delivery: &Delivery, user_id_pointer: Option<&str>) -> Resu
     Ok(call)
 }
 
+/// Returns the non-empty string at `pointer`, or the digits of the number there exactly as they were sent.
 fn user_id(data: &RawValue, pointer: &str) -> Option<String> {
-    match serde_json::from_str::<Value>(data.get()).ok()?.pointer(pointer)? {
-        Value::String(id) if !id.is_empty() => Some(id.clone()),
-        Value::Number(id) => Some(id.to_string()),
-        _ => None,
+    let json = pointer.split('/').skip(1).try_fold(data, child)?.get();
+    if json.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
+        return Some(json.to_owned());
     }
+    serde_json::from_str(json).ok().filter(|id: &String| !id.is_empty())
+}
+
+/// Follows one token of a JSON pointer (RFC 6901). Other values stay unparsed, so they cannot cause a failure.
+fn child<'a>(parent: &'a RawValue, token: &str) -> Option<&'a RawValue> {
+    if parent.get().starts_with('[') {
+        let items: Vec<&RawValue> = serde_json::from_str(parent.get()).ok()?;
+        return items.get(token.parse::<usize>().ok()?).copied();
+    }
+    let wanted = token.replace("~1", "/").replace("~0", "~");
+    let is_wanted =
+        |name: &RawValue| serde_json::from_str::<String>(name.get()).is_ok_and(|name| name == wanted);
+    let members = object::members::<&RawValue>(parent.get().as_bytes()).ok()?;
+    members.into_iter().rfind(|(name, _)| is_wanted(name)).map(|(_, value)| value)
 }
 
 #[cfg(test)]
@@ -109,6 +124,23 @@ mod tests {
             let call = encode(&event(data).text("subject", subject).delivery(), pointer).unwrap();
             assert!(call.contains(expected) && call.contains(data), "{call}");
         }
+    }
+
+    #[test]
+    fn the_user_id_is_exact_and_independent_of_other_values() {
+        for (data, pointer, expected) in [
+            (r#"{"u":123456789012345678901}"#, "/u", "123456789012345678901"),
+            (r#"{"u":"ann","t":"\ud83d","\ud83d":1e999}"#, "/u", "ann"),
+            (r#"{"a/b":[0,{"\u0075~":-1.50}]}"#, "/a~1b/1/u~0", "-1.50"),
+        ] {
+            let call = encode(&event(data).delivery(), Some(pointer)).unwrap();
+            assert!(call.contains(&format!(r#""userId":"{expected}""#)), "{call}");
+        }
+    }
+
+    #[test]
+    fn null_data_has_no_properties() {
+        assert!(!encode(&event("null").delivery(), None).unwrap().contains("properties"));
     }
 
     #[test]

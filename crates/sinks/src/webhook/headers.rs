@@ -1,7 +1,7 @@
 //! Custom webhook headers. They may carry credentials and tags, but must not affect request routing or framing.
 
 use fanfare_proto::v1::WebhookHeader;
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, header::CONTENT_TYPE};
 
 use crate::ConfigError;
 
@@ -9,21 +9,49 @@ const HEADERS_MAX: usize = 16;
 /// The maximum combined size of a header's name and value.
 const HEADER_BYTES_MAX: usize = 2048;
 
-/// Reserved name prefixes: those that control proxies, frameworks and cloud metadata services, and Twilio's signature
-/// header.
-const RESERVED: [&str; 12] = [
-    "x-aws-ec2-metadata",
+/// The names that cannot be set. Each entry also covers longer names that continue with a hyphen.
+const RESERVED: &[&str] = &[
+    // Fanfare sets these, or they would change the meaning of what it sends.
+    "ce",
+    "content",
+    "host",
+    "user-agent",
+    "webhook-id",
+    "webhook-signature",
+    "webhook-timestamp",
+    "x-twilio",
+    // These control the connection or the framing.
+    "connection",
+    "expect",
+    "http2-settings",
+    "keep-alive",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+    // Proxies and frameworks trust these for routing or for the client's identity.
+    "cf-connecting-ip",
+    "client-ip",
+    "forwarded",
+    "proxy",
+    "true-client-ip",
+    "via",
     "x-client-ip",
     "x-envoy",
     "x-forwarded",
-    "x-google-metadata",
     "x-host",
     "x-http-method",
     "x-method-override",
+    "x-middleware",
     "x-original",
+    "x-originating-ip",
     "x-real-ip",
     "x-rewrite",
-    "x-twilio",
+    // Cloud metadata services require these to prevent request forgery.
+    "metadata",
+    "x-aliyun-ecs-metadata",
+    "x-aws-ec2-metadata",
+    "x-google-metadata",
 ];
 
 /// Converts names to lower case and sorts by them. A header without a value keeps its stored value, because clients
@@ -58,9 +86,14 @@ pub(super) fn add(headers: &mut HeaderMap, own: &[WebhookHeader]) -> Result<(), 
         let name = HeaderName::try_from(text).map_err(|_| {
             wrong("has an invalid header name; give the name and the value separately".to_owned())
         })?;
-        let name = Some(name).filter(|name| is_allowed(name.as_str())).ok_or_else(|| wrong(format!(
-            "cannot include {text:?}; use authorization, a name that ends in key or token, or an x- name that does not control proxies"
-        )))?;
+        if name == CONTENT_TYPE {
+            return Err(wrong("cannot include content-type; set the webhook's format instead".to_owned()));
+        }
+        if is_reserved(name.as_str()) {
+            return Err(wrong(format!(
+                "cannot include {name}, which is reserved for Fanfare, HTTP or proxies; use another name"
+            )));
+        }
         let is_printable =
             |value: &&str| !value.is_empty() && value.bytes().all(|byte| (b' '..=b'~').contains(&byte));
         let value =
@@ -78,12 +111,11 @@ pub(super) fn add(headers: &mut HeaderMap, own: &[WebhookHeader]) -> Result<(), 
     Ok(())
 }
 
-fn is_allowed(name: &str) -> bool {
-    // Some servers read `_` and `.` as `-`.
-    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-    let is_listed =
-        name == "authorization" || name.starts_with("x-") || name.ends_with("key") || name.ends_with("token");
-    is_plain && is_listed && !RESERVED.iter().any(|reserved| name.starts_with(reserved))
+fn is_reserved(name: &str) -> bool {
+    // CGI and some servers do not distinguish hyphens from other punctuation.
+    let name = name.replace(|symbol: char| !symbol.is_ascii_alphanumeric(), "-");
+    let mut suffixes = RESERVED.iter().filter_map(|reserved| name.strip_prefix(reserved));
+    suffixes.any(|suffix| suffix.is_empty() || suffix.starts_with('-'))
 }
 
 #[cfg(test)]
@@ -103,14 +135,20 @@ mod tests {
     }
 
     #[test]
-    fn only_credential_and_tag_headers_are_allowed() {
-        for name in ["authorization", "x-tenant", "dd-api-key", "private-token"] {
+    fn only_reserved_and_malformed_headers_are_rejected() {
+        for name in
+            ["authorization", "x-tenant", "CF-Access-Client-Id", "Acme-Tenant", "api_key", "cookie", "tenant"]
+        {
             assert!(is_taken(name, "Bearer a"), "{name}");
         }
         for name in [
             "host",
             "content-length",
             "transfer-encoding",
+            "Content-Type",
+            "content_encoding",
+            "ce-id",
+            "proxy-authorization",
             "webhook-id",
             "metadata-flavor",
             "X-Forwarded-For",

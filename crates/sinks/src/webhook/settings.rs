@@ -4,9 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use fanfare_environment::{Environment, Random};
 use fanfare_model::Timestamp;
-use fanfare_proto::v1::{WebhookMethod, WebhookSink, sink::Kind};
+use fanfare_proto::v1::{WebhookFormat, WebhookMethod, WebhookSink, sink::Kind};
 
-use super::{Webhook, certificates, headers, signature::random_secret, template::RequestTemplate};
+use super::{
+    Webhook, certificates, format::Format, headers, signature::random_secret, template::RequestTemplate,
+};
 use crate::{
     ConfigError, EgressPolicy, Sink,
     kind::{BuildContext, SinkKind},
@@ -20,6 +22,7 @@ impl SinkKind for WebhookSink {
             let problem = "cannot be combined with sign_as_account: remove one of them";
             return Err(ConfigError::new("webhook.twilio_auth_token", problem));
         }
+        Format::of(self)?;
         let template = RequestTemplate::new(self, None, policy)?;
         certificates::credentials(self, template.origin()).map(drop)
     }
@@ -32,6 +35,9 @@ impl SinkKind for WebhookSink {
         let stored = if let Some(Kind::Webhook(stored)) = stored { Some(stored) } else { None };
         if self.method() == WebhookMethod::Unspecified {
             self.set_method(WebhookMethod::Post);
+        }
+        if self.format() == WebhookFormat::Unspecified {
+            self.set_format(WebhookFormat::Json);
         }
         if self.batch_events_max == 0 {
             self.batch_events_max = BATCH_EVENTS_DEFAULT;

@@ -5,12 +5,15 @@ use fanfare_model::{AccountKeys, Secret};
 use fanfare_proto::v1::{WebhookMethod, WebhookSink};
 use http::{
     HeaderMap, HeaderValue, Method, Request, Uri,
-    header::{AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT},
+    header::{AUTHORIZATION, HOST, USER_AGENT},
 };
 use http_body_util::Full;
 use url::{Position, Url};
 
-use super::signature::{Signer, TwilioSigner};
+use super::{
+    format::Content,
+    signature::{Signer, TwilioSigner},
+};
 use crate::{
     ConfigError, EgressPolicy,
     egress::{basic_authorization, parse_url},
@@ -68,7 +71,7 @@ impl RequestTemplate {
         let host = &url[Position::BeforeHost..Position::AfterPort];
         let origin = format!("{}://{host}", url.scheme());
         let target = &url[Position::BeforePath..Position::AfterQuery];
-        let mut headers = headers(config, &url).ok_or_else(unsendable)?;
+        let mut headers = headers(&url).ok_or_else(unsendable)?;
         super::headers::add(&mut headers, &config.headers)?;
         let account_key = account_keys.and_then(|keys| keys.current.as_ref()).map(Secret::expose);
         Ok(Self {
@@ -94,13 +97,9 @@ impl RequestTemplate {
         &self.origin
     }
 
-    pub(super) fn is_get(&self) -> bool {
-        self.method == Method::GET
-    }
-
-    /// Builds a signed request. `message_id` must be visible ASCII, and `now` is in Unix seconds. For GET, `body` must
-    /// be URL-encoded and is appended to the query string.
-    pub(super) fn request(&self, message_id: &str, body: Bytes, now: i64) -> Request<Full<Bytes>> {
+    /// Builds a signed request. `now` is in Unix seconds.
+    pub(super) fn request(&self, content: &Content, now: i64) -> Request<Full<Bytes>> {
+        let (message_id, body) = (&content.id, content.payload.clone());
         let timestamp = now.to_string();
         let mut signature = self.signer.sign(message_id, &timestamp, &body);
         if let Some(previous) = self.previous.as_ref().filter(|previous| now < previous.expires) {
@@ -108,14 +107,14 @@ impl RequestTemplate {
             signature.push_str(&previous.signer.sign(message_id, &timestamp, &body));
         }
         let mut headers = self.headers.clone();
+        headers.extend(content.headers.clone());
         headers.insert("webhook-id", ascii(message_id));
         headers.insert("webhook-timestamp", ascii(&timestamp));
         headers.insert("webhook-signature", ascii(&signature));
         let next = self.next_twilio.as_ref().filter(|next| now >= next.since).map(|next| &next.signer);
         let twilio = next.or(self.twilio.as_ref());
-        let (url, body) = if self.is_get() {
+        let (url, body) = if self.method == Method::GET {
             let separator = if self.url.contains('?') { '&' } else { '?' };
-            headers.remove(CONTENT_TYPE);
             (Some(format!("{}{separator}{}", self.url, String::from_utf8_lossy(&body))), Bytes::new())
         } else {
             (twilio.map(|_| TwilioSigner::url_with_body_hash(&self.url, &body)), body)
@@ -142,11 +141,6 @@ fn ascii(value: &str) -> HeaderValue {
 }
 
 fn check_ranges(config: &WebhookSink) -> Result<(), ConfigError> {
-    if config.batch_events && config.method() == WebhookMethod::Get {
-        let problem =
-            "is not supported with GET, which has no request body; use POST or disable batching".to_owned();
-        return Err(ConfigError::new("webhook.batch_events", problem));
-    }
     if config.batch_events && !(1..=BATCH_EVENTS_MAX).contains(&config.batch_events_max) {
         return Err(ConfigError::new(
             "webhook.batch_events_max",
@@ -188,18 +182,9 @@ fn twilio_signer(auth_token: &str) -> Result<TwilioSigner, ConfigError> {
 }
 
 /// Returns the headers that all requests share, or `None` if part of the URL is not a valid header value.
-///
-/// Receivers written for Twilio parse only `application/json`. All others get a CloudEvents media type.
-fn headers(config: &WebhookSink, url: &Url) -> Option<HeaderMap> {
-    let is_for_twilio = config.twilio_auth_token.is_some() || config.sign_as_account;
-    let content_type = match (is_for_twilio, config.batch_events) {
-        (true, _) => "application/json",
-        (false, false) => "application/cloudevents+json",
-        (false, true) => "application/cloudevents-batch+json",
-    };
+fn headers(url: &Url) -> Option<HeaderMap> {
     let mut headers = HeaderMap::with_capacity(12);
     headers.insert(HOST, HeaderValue::from_str(&url[Position::BeforeHost..Position::AfterPort]).ok()?);
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
     if let Some(basic) = basic_authorization(url) {
         let mut basic = HeaderValue::from_str(&basic).ok()?;

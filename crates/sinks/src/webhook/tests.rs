@@ -1,6 +1,7 @@
 mod addresses;
 mod budget;
 mod certificates;
+mod format;
 mod proxy;
 mod responses;
 mod reuse;
@@ -9,7 +10,7 @@ use std::{cell::Cell, convert::Infallible, net::SocketAddr, sync::Arc, time::Dur
 
 use fanfare_environment::{Clock, Environment, Simulation};
 use fanfare_model::{AccountKeys, Secret, Timestamp};
-use fanfare_proto::v1::{WebhookHeader, WebhookMethod};
+use fanfare_proto::v1::{WebhookFormat, WebhookHeader, WebhookMethod};
 use fanfare_testkit::{Receiver, response_with};
 use futures_util::{StreamExt, stream};
 use http::{Method, Response};
@@ -150,7 +151,7 @@ async fn single_event_arrives_as_one_signed_object() {
     let seen = receiver.last_request();
     assert_eq!((seen.method, seen.target.as_str()), (Method::POST, "/hook"));
     assert_eq!(seen.headers["host"], receiver.address().to_string());
-    assert_eq!(seen.headers["content-type"], "application/cloudevents+json");
+    assert_eq!(seen.headers["content-type"], "application/json");
     assert!(seen.headers["user-agent"].to_str().unwrap().starts_with("Fanfare/"));
     assert_eq!(seen.headers["webhook-id"], "evt_1b7ccccdf99003f527abbd0c6ed18ad1");
     assert!(!seen.headers.contains_key("authorization") && !seen.headers.contains_key("x-twilio-signature"));
@@ -233,7 +234,7 @@ async fn batch_arrives_as_one_signed_array_in_order() {
     assert_eq!(outcomes[1..], [Outcome::OK, Outcome::OK]);
     let seen = receiver.last_request();
     assert_eq!(seen.method, Method::PUT);
-    assert_eq!(seen.headers["content-type"], "application/cloudevents-batch+json");
+    assert_eq!(seen.headers["content-type"], "application/json");
     let events: Vec<serde_json::Value> = serde_json::from_slice(&seen.body).unwrap();
     assert_eq!(events.iter().map(|event| &event["id"]).collect::<Vec<_>>(), ["evt-1", "evt-2"]);
     standardwebhooks::Webhook::new(SECRET).unwrap().verify(&seen.body, &seen.headers).unwrap();
@@ -557,24 +558,27 @@ proptest::proptest! {
     /// Whatever the event contains, the request has exactly the expected headers.
     #[test]
     fn no_event_can_add_bytes_to_the_request_head(
-        id in "[\\x00-\\x7f\u{80}-\u{2ff}]{1,40}", source in "[\\x00-\\x7f]{1,20}", subject in "(.|\r\n){0,40}",
+        id in "\\PC{1,40}", event_type in "[\\x00-\\x7f]{1,20}", data in "(.|\r\n){1,40}",
     ) {
-        let stored = EventBuilder::new(&id, &source, "t").text("subject", &subject).data_text(&subject);
+        let stored = EventBuilder::new(&id, "/s", &event_type).text("datacontenttype", "text/plain").data_text(&data);
         let head = wire_head(stored.delivery());
         let names: Vec<&str> = head.lines().skip(1).map(|line| line.split(':').next().unwrap()).collect();
-        let expected =
-            ["host", "content-type", "user-agent", "webhook-id", "webhook-timestamp", "webhook-signature", "content-length"];
+        let expected = [
+            "host", "user-agent", "content-type", "ce-specversion", "ce-id", "ce-source", "ce-type", "ce-time",
+            "webhook-id", "webhook-timestamp", "webhook-signature", "content-length",
+        ];
         proptest::prop_assert_eq!(names, expected);
         proptest::prop_assert!(head.bytes().all(|byte| byte == b'\r' || byte == b'\n' || (b' '..=b'~').contains(&byte)));
     }
 }
 
-/// Returns the raw request line and headers that the receiver gets for `delivery`.
+/// Returns the raw request line and headers that the receiver gets for `delivery` in binary mode.
 fn wire_head(delivery: Delivery) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let sink = sink(&config(&format!("http://{}/", listener.local_addr().unwrap())));
+        let config = config(&format!("http://{}/", listener.local_addr().unwrap()));
+        let sink = sink(&WebhookSink { format: WebhookFormat::Binary.into(), ..config });
         let receive = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut received = Vec::new();

@@ -170,7 +170,7 @@ fn event_type(name: &str, schema: &str) -> EventType {
 }
 
 fn schema(id: &str) -> Schema {
-    let version = SchemaVersion { document: "{}".into(), created: Timestamp(0) };
+    let version = SchemaVersion::new("{}".into(), Timestamp(0));
     Schema {
         id: id.to_owned(),
         description: String::new(),
