@@ -55,3 +55,20 @@ async fn a_wrong_media_type_returns_415() {
         assert_eq!(node.http(&key, line, headers, "{}").await.status, 415, "{line} {headers:?}");
     }
 }
+
+#[tokio::test]
+async fn reflection_describes_the_error_details() {
+    use tonic_reflection::pb::v1::{
+        ServerReflectionRequest, server_reflection_client::ServerReflectionClient,
+        server_reflection_request::MessageRequest,
+    };
+
+    let node = Node::new().await;
+    for symbol in ["google.rpc.ErrorInfo", "google.rpc.BadRequest", "google.rpc.RetryInfo"] {
+        let message_request = Some(MessageRequest::FileContainingSymbol(symbol.to_owned()));
+        let requests = tokio_stream::once(ServerReflectionRequest { message_request, ..Default::default() });
+        let responses =
+            ServerReflectionClient::new(node.channel.clone()).server_reflection_info(requests).await;
+        assert!(responses.unwrap().into_inner().message().await.expect(symbol).is_some());
+    }
+}
