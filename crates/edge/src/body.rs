@@ -19,6 +19,10 @@ pub(crate) struct ReserveMemory(
     pub(crate) std::sync::Arc<dyn Fn(usize) -> Result<(), Problem> + Send + Sync>,
 );
 
+/// An extension of streaming requests that returns memory from [`ReserveMemory`] before the stream ends.
+#[derive(Clone)]
+pub(crate) struct ReleaseMemory(pub(crate) std::sync::Arc<dyn Fn(usize) + Send + Sync>);
+
 /// Returns the request's media type in lower case, without parameters. It is empty if there is no `Content-Type`.
 pub(crate) fn media_type(headers: &HeaderMap) -> String {
     let content_type =
@@ -44,7 +48,7 @@ pub(crate) async fn read(request: &Parts, body: Body, bytes_max: usize) -> Resul
     {
         [] => false,
         [name] if name == b"identity" => false,
-        [name] if name == b"gzip" => true,
+        [name] if name == b"gzip" || name == b"x-gzip" => true,
         _ => return Err(Problem::unsupported("Content-Encoding", "must be gzip, or be omitted")),
     };
     let received = Limited::new(body, bytes_max).collect().await;
@@ -52,7 +56,8 @@ pub(crate) async fn read(request: &Parts, body: Body, bytes_max: usize) -> Resul
     if is_gzip { decompress(&received, bytes_max, request.extensions.get()) } else { Ok(received) }
 }
 
-fn decompress(
+/// Decompresses gzip data of up to `bytes_max` bytes, reserving memory as the output grows.
+pub(crate) fn decompress(
     compressed: &[u8],
     bytes_max: usize,
     reserve: Option<&ReserveMemory>,
@@ -90,7 +95,7 @@ fn receive_failed(error: &(dyn Error + 'static), bytes_max: usize) -> Problem {
     })
 }
 
-fn too_large(bytes_max: usize) -> Problem {
+pub(crate) fn too_large(bytes_max: usize) -> Problem {
     let message =
         format!("the body is larger than {bytes_max} bytes when uncompressed: send a smaller request");
     Problem::request(Condition::RequestTooLarge, "body", message)

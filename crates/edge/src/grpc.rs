@@ -2,6 +2,7 @@
 
 mod cluster;
 mod control;
+mod gzip;
 mod health;
 mod position;
 mod publish_response;
@@ -38,7 +39,7 @@ use self::{
     cluster::ClusterNodes,
     control::{ActivityLogs, ControlServices},
     health::HealthChecks,
-    publisher::Publisher,
+    publisher::{Publisher, REQUEST_SLACK_BYTES},
     raw_service::RawService,
     reader::Reader,
 };
@@ -47,6 +48,9 @@ use crate::{
     body::is_grpc,
     problem::{Condition, Problem},
 };
+
+/// tonic's limit for a request message, which applies to every service except the publisher.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 /// Returns Fanfare's own services. They reject any request that does not carry an admission from the [`Gate`].
 pub(crate) fn services(
@@ -72,6 +76,7 @@ pub(crate) fn services(
 }
 
 /// Returns the gRPC routes: `services` behind the gate, and the standard services, which need no API key.
+/// `request_bytes_max` is the limit for the events in one request.
 ///
 /// # Errors
 /// If the descriptors are invalid.
@@ -79,6 +84,7 @@ pub(crate) fn router(
     services: Router,
     gate: Gate,
     readiness: watch::Receiver<Readiness>,
+    request_bytes_max: usize,
 ) -> Result<Router, tonic_reflection::server::Error> {
     let reflection = || {
         tonic_reflection::server::Builder::configure()
@@ -96,7 +102,9 @@ pub(crate) fn router(
             Some(rejection) => rejection,
             None => next.run(request).await,
         }));
-    Ok(services.route_layer(from_fn_with_state(gate, admit)).merge(standard))
+    let message_bytes_max = (request_bytes_max + REQUEST_SLACK_BYTES).max(MESSAGE_BYTES_MAX);
+    let routes = services.route_layer(from_fn_with_state(gate, admit)).merge(standard);
+    Ok(routes.route_layer(from_fn_with_state(message_bytes_max, gzip::accept)))
 }
 
 async fn admit(State(gate): State<Gate>, mut request: Request, next: Next) -> Response {

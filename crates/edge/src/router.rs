@@ -75,15 +75,16 @@ impl Services {
         let gate = Gate::new(control.authenticator(), ChangeLimiter::new(change_limits));
         let services = grpc::services(ingest.clone(), reader.clone(), control.clone(), cluster);
         let base_url = public_url.map_or(BaseUrl::FromRequest { is_encrypted }, BaseUrl::Configured);
-        let router = grpc::router(services.clone(), gate.clone(), readiness)?
-            .merge(json_api::router(services, gate.clone()))
-            .merge(cloud_events::router(EventGateway {
-                ingest,
-                reader,
-                control: control.clone(),
-                gate: gate.clone(),
-            }))
-            .merge(twilio::router(TwilioGateway { control, gate: gate.clone(), base_url }));
+        let router =
+            grpc::router(services.clone(), gate.clone(), readiness, ingest.limits().request_bytes_max)?
+                .merge(json_api::router(services, gate.clone()))
+                .merge(cloud_events::router(EventGateway {
+                    ingest,
+                    reader,
+                    control: control.clone(),
+                    gate: gate.clone(),
+                }))
+                .merge(twilio::router(TwilioGateway { control, gate: gate.clone(), base_url }));
         Ok(Served { router: with_fallbacks(router), identify: gate.identify(), reject })
     }
 }

@@ -1,6 +1,7 @@
 //! Tests the API over TCP, with a real catalog, partitions and delivery on an in-memory file system.
 
 mod cloud_events;
+pub(crate) mod compression;
 mod control;
 mod health;
 mod http_client;

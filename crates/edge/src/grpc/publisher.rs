@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The allowance for tags, lengths and the sequence number, in addition to the events.
-const REQUEST_SLACK_BYTES: usize = 256 << 10;
+pub(super) const REQUEST_SLACK_BYTES: usize = 256 << 10;
 
 #[derive(Clone)]
 pub(super) struct Publisher {

@@ -70,7 +70,7 @@ impl BudgetShare {
         self.0.lock().try_grow(bytes)
     }
 
-    fn release(&self, bytes: usize) {
+    pub(super) fn release(&self, bytes: usize) {
         self.0.lock().shrink(bytes);
     }
 }

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     auth::{Identify, KeyOwner},
-    body::{ReserveMemory, is_grpc},
+    body::{ReleaseMemory, ReserveMemory, is_grpc},
     problem::Problem,
 };
 
@@ -198,9 +198,11 @@ impl hyper::service::Service<Request<Incoming>> for LimitedRoutes {
             STREAMING_CALL => BodyKind::Messages,
             _ => BodyKind::Message,
         };
-        if kind == BodyKind::Document {
-            let share = share.clone();
-            parts.extensions.insert(ReserveMemory(Arc::new(move |bytes| share.reserve(bytes))));
+        let reserving = share.clone();
+        parts.extensions.insert(ReserveMemory(Arc::new(move |bytes| reserving.reserve(bytes))));
+        if kind == BodyKind::Messages {
+            let releasing = share.clone();
+            parts.extensions.insert(ReleaseMemory(Arc::new(move |bytes| releasing.release(bytes))));
         }
         let request = Request::from_parts(parts, LimitedBody::new(body, share.clone(), kind));
         let mut router = self.shared.served.router.clone();
