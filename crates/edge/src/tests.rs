@@ -9,6 +9,7 @@ mod json_api;
 mod limits;
 mod publish;
 mod read;
+mod round_trip;
 mod routing;
 mod stream;
 mod twilio;
