@@ -24,7 +24,7 @@ pub(crate) const BEHAVIOURS: [Behaviour; 11] = [
 /// The number of extra subscriptions of the first account that are paused, resumed and deleted during the run.
 pub(crate) const STOPS: usize = 4;
 /// The maximum number of redeliveries per kill, subscription and partition: the default `delivery.window_events`.
-pub(crate) const WINDOW: usize = 256;
+pub(crate) const WINDOW: usize = 1024;
 
 /// Retry delays are short because the receivers' failure rates do not improve with time.
 pub(crate) const SETTINGS: [(&str, &str); 7] = [

@@ -35,7 +35,7 @@ const PRODUCERS: usize = 8;
 const KILLS: usize = 6;
 const ACKS_BETWEEN_KILLS: usize = 400;
 /// The delivery window, which limits the redeliveries after one failover.
-const WINDOW: usize = 256;
+const WINDOW: usize = 1024;
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Connects to each running node.

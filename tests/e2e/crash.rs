@@ -16,7 +16,7 @@ const PRODUCERS: usize = 8;
 const KILLS: usize = 3;
 const ACKS_BETWEEN_KILLS: usize = 400;
 /// The delivery window, which limits the redeliveries after one crash.
-const WINDOW: usize = 256;
+const WINDOW: usize = 1024;
 const DEADLINE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

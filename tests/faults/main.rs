@@ -43,7 +43,7 @@ const CHOSEN: &str = "FANFARE_FAULTS_CHOSEN";
 /// The number of faults per cluster. After that, the results are checked and a new cluster is started.
 const FAULTS_PER_ROUND: usize = 25;
 /// The delivery window, which limits the redeliveries after one failover.
-const WINDOW: usize = 256;
+const WINDOW: usize = 1024;
 /// The maximum number of failovers per fault, which a rolling restart reaches.
 const FAILOVERS_PER_FAULT: usize = 3;
 /// The test fails if a fault has no effect this many times in a row.

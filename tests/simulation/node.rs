@@ -191,6 +191,7 @@ fn delivery_options(advance_interval_ms: u64) -> DeliveryOptions {
             max_ms: 2_000,
             factor: 2.0,
             attempts_max: None,
+            poison_after_ms: Some(RetryPolicy::POISON_AFTER_MS),
             rejections_min: 10,
             rejected_for_min_ms: 600_000,
             probe_initial_ms: 200,

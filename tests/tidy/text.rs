@@ -96,7 +96,11 @@ fn state_machines_are_deterministic() {
     let is_state = |source: &&Source| {
         let replicated = ["partition", "catalog"].contains(&source.crate_name().unwrap_or_default())
             && (source.path.ends_with("/state.rs") || source.path.contains("/state/"));
-        let delivery_paths = ["crates/delivery/src/subscription/", "crates/delivery/src/judgement.rs"];
+        let delivery_paths = [
+            "crates/delivery/src/subscription/",
+            "crates/delivery/src/retry.rs",
+            "crates/delivery/src/circuit_breaker",
+        ];
         let machine = replicated || delivery_paths.iter().any(|path| source.path.starts_with(path));
         machine && !source.is_test()
     };

@@ -5,16 +5,11 @@
 
 use fanfare_activity::{DeliveryRoute, SinkRequest};
 use fanfare_model::{PartitionId, SubscriptionId};
-use fanfare_partition::{LeaderLease, Partition};
+use fanfare_partition::{LeaderLease, OutageReason, Partition};
 use fanfare_sinks::{Capabilities, Delivery, Failure, Outcome};
 use tokio::time::Instant;
 
-use crate::{
-    context::DeliveryContext,
-    judgement::{Outage, profile},
-    sink_permit::SinkPermit,
-    sink_pool::OpenSink,
-};
+use crate::{context::DeliveryContext, profile, sink_permit::SinkPermit, sink_pool::OpenSink};
 
 /// Why the events of an attempt are being sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,8 +82,8 @@ pub(crate) fn size_violation(event: &[u8], capabilities: Capabilities) -> Option
 
 /// A state change in a sink's circuit breaker, caused by the outcome of an attempt.
 pub(crate) struct OutageChange<'a> {
-    pub(crate) before: Option<Outage>,
-    pub(crate) after: Option<Outage>,
+    pub(crate) before: Option<OutageReason>,
+    pub(crate) after: Option<OutageReason>,
     pub(crate) subscription: SubscriptionId,
     pub(crate) partition: PartitionId,
     /// The subscription's pending events in the partition. A redrive has none.
@@ -102,16 +97,16 @@ impl OutageChange<'_> {
         let Self { before, after, subscription, partition, pending, cause } = self;
         match after {
             _ if before == after => {}
-            Some(Outage::Down) => {
+            Some(OutageReason::Down) => {
                 tracing::warn!(%subscription, %partition, pending, cause, "sink is down; queueing events until a probe succeeds");
             }
-            Some(Outage::RejectsEverything) => {
+            Some(OutageReason::RejectsEverything) => {
                 tracing::warn!(%subscription, %partition, pending, cause, "sink rejects every event; queueing events until a probe succeeds");
             }
-            Some(Outage::Throttled) => {
+            Some(OutageReason::Throttled) => {
                 tracing::debug!(%subscription, %partition, pending, cause, "sink is throttling requests; reducing the request rate");
             }
-            None if before == Some(Outage::Throttled) => {
+            None if before == Some(OutageReason::Throttled) => {
                 tracing::debug!(%subscription, %partition, pending, "sink is accepting events again");
             }
             None => {

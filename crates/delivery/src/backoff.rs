@@ -12,29 +12,27 @@ const RETRY_AFTER_MS_MAX: u64 = 60 * 60 * 1000;
 /// The backoff multiplier between probes.
 const PROBE_FACTOR: f64 = 2.0;
 
-/// Returns the retry delay after `failures` failed attempts. It is at least `retry_after`.
-pub(crate) fn retry_delay_ms(
-    policy: &RetryPolicy,
-    failures: u32,
-    retry_after: Option<Duration>,
-    random: u64,
-) -> u64 {
-    let ceiling = ceiling_ms(policy.initial_ms, policy.max_ms, policy.factor, failures);
-    jitter(ceiling, random).max(retry_after_ms(retry_after))
+/// The inputs for scheduling a retry or a probe.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timing<'a> {
+    /// The current time on the monotonic clock.
+    pub(crate) now_ms: u64,
+    pub(crate) policy: &'a RetryPolicy,
+    pub(crate) random: u64,
 }
 
-/// Returns the probe delay after `probes` failed probes. It is at least `retry_after`, and at least half the backoff
+/// Returns the retry delay after `failures` failed attempts.
+pub(crate) fn retry_delay_ms(policy: &RetryPolicy, failures: u32, random: u64) -> u64 {
+    jitter(ceiling_ms(policy.initial_ms, policy.max_ms, policy.factor, failures), random)
+}
+
+/// Returns the probe delay after `probes` failed probes. It is at least the initial delay, and at least half the backoff
 /// because an immediate probe would yield no new information.
-pub(crate) fn probe_delay_ms(
-    policy: &RetryPolicy,
-    probes: u32,
-    retry_after: Option<Duration>,
-    random: u64,
-) -> u64 {
+pub(crate) fn probe_delay_ms(policy: &RetryPolicy, probes: u32, random: u64) -> u64 {
     let ceiling =
         ceiling_ms(policy.probe_initial_ms, policy.probe_max_ms, PROBE_FACTOR, probes.saturating_add(1));
     let half = ceiling / 2;
-    (half + jitter(ceiling - half, random)).max(retry_after_ms(retry_after))
+    (half + jitter(ceiling - half, random)).max(policy.probe_initial_ms)
 }
 
 #[expect(

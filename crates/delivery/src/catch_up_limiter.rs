@@ -21,14 +21,17 @@ use tokio::time::Instant;
 const LAG_MAX: Duration = Duration::from_micros(500);
 /// The limit is counted in fractions of an attempt.
 const FRACTIONS: u32 = 16;
-const ATTEMPTS_MAX: u32 = 256;
+const ATTEMPTS_MAX: u32 = 1024;
+/// The limit never restricts the node to fewer requests per millisecond than this. An attempt uses no CPU while it waits
+/// for a response, so a distant sink needs more concurrency for the same load.
+const REQUESTS_PER_MS_MIN: u64 = 10;
 /// A limited subscription is fast enough if it would catch up within this time, which is shorter than the retention
 /// period.
 const CATCH_UP_MAX_S: u64 = 3_600;
 /// Time between two measurements of progress.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// The upper bound for [`ProgressFloor::min_concurrency`].
-const MIN_CONCURRENCY_MAX: usize = 256;
+const MIN_CONCURRENCY_MAX: usize = 1024;
 
 /// The node-wide limit on concurrent attempts by subscriptions that are catching up.
 #[derive(Debug)]
@@ -61,11 +64,12 @@ impl Default for CatchUpLimiter {
 }
 
 impl CatchUpLimiter {
-    /// Returns true if a subscription with `running` attempts may start another. One attempt is always allowed, so that
-    /// no subscription depends on another to wake it.
-    pub(crate) fn allows(&self, running: usize, floor: &ProgressFloor) -> bool {
+    /// Returns true if a subscription with `running` attempts may start another to a sink with this latency. One attempt
+    /// is always allowed, so that no subscription depends on another to wake it.
+    pub(crate) fn allows(&self, running: usize, floor: &ProgressFloor, latency_ms: u64) -> bool {
+        let limit = u64::from(self.limit.load(Ordering::Relaxed) / FRACTIONS);
         running < floor.min_concurrency
-            || self.running.load(Ordering::Relaxed) < self.limit.load(Ordering::Relaxed) / FRACTIONS
+            || u64::from(self.running.load(Ordering::Relaxed)) < limit.max(latency_ms * REQUESTS_PER_MS_MIN)
     }
 
     pub(crate) fn acquire(self: &Arc<Self>) -> Permit {
@@ -134,13 +138,14 @@ mod tests {
     fn long_lags_lower_the_limit_to_one_attempt_each_and_short_lags_raise_it() {
         let limiter = lowered_limiter();
         let floor = ProgressFloor::default();
-        assert!(limiter.allows(1, &floor), "no attempt runs");
+        assert!(limiter.allows(1, &floor, 0), "no attempt runs");
         let permits: Vec<_> = (0..20).map(|_| limiter.acquire()).collect();
-        assert!(!limiter.allows(1, &floor) && limiter.allows(0, &floor));
+        assert!(!limiter.allows(1, &floor, 0) && limiter.allows(0, &floor, 0));
+        assert!(limiter.allows(20, &floor, 100), "a distant sink needs more concurrency");
         for _ in 0..10_000 {
             limiter.record_lag(LAG_MAX / 2);
         }
-        assert!(limiter.allows(20, &floor));
+        assert!(limiter.allows(20, &floor, 0));
         drop(permits);
     }
 
@@ -152,7 +157,7 @@ mod tests {
         for tick in 0..36_000 {
             remaining += inflow;
             let mut permits = Vec::new();
-            while remaining > 0 && limiter.allows(permits.len(), &floor) {
+            while remaining > 0 && limiter.allows(permits.len(), &floor, 0) {
                 permits.push(limiter.acquire());
                 remaining -= 1;
             }

@@ -13,7 +13,7 @@ use crate::subscription::{
 };
 
 /// Per-key limits on the events collected.
-const KEY_EVENTS_MAX: usize = 64;
+const KEY_EVENTS_MAX: usize = 256;
 const KEY_BYTES_MAX: usize = 256 << 10;
 /// The number of chunks that a pass may read before it yields to the subscription's other work.
 const CHUNKS_MAX: u64 = 64;

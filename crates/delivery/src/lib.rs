@@ -25,7 +25,9 @@ mod subscription;
 mod attempt;
 mod backoff;
 mod catch_up_limiter;
-mod judgement;
+mod circuit_breaker;
+mod profile;
+mod retry;
 
 mod dead_letters;
 mod redrive;

@@ -42,7 +42,7 @@ impl LiveState {
         Self {
             counters: locked.machine.counters(),
             oldest_pending: locked.machine.oldest_append_time(),
-            parked_keys: locked.machine.awake().map_or(0, SubscriptionState::parked_keys),
+            parked_keys: locked.machine.awake().map_or(0, SubscriptionState::failing_keys),
             outage,
             failing_since,
             next_probe: breaker.and_then(|breaker| breaker.next_probe_ms()).map(time_at),

@@ -32,9 +32,12 @@ struct Rate {
 
 impl SinkLimiter {
     /// Creates a limiter. `earlier` is the limiter of the sink's previous revision.
-    pub(crate) fn new(settings: &DeliverySettings, node_concurrency: usize, earlier: Option<&Self>) -> Self {
-        let concurrency_max =
-            settings.concurrency_max.map_or(node_concurrency, |max| node_concurrency.min(max as usize));
+    pub(crate) fn new(
+        settings: &DeliverySettings,
+        default_concurrency: usize,
+        earlier: Option<&Self>,
+    ) -> Self {
+        let concurrency_max = settings.concurrency_max.map_or(default_concurrency, |max| max as usize);
         let permits = match earlier {
             Some(earlier) if earlier.concurrency_max == concurrency_max => earlier.permits.clone(),
             Some(_) | None => Arc::new(Semaphore::new(concurrency_max)),
@@ -51,7 +54,7 @@ impl SinkLimiter {
         Self { concurrency_max, has_own_limits, permits, rate }
     }
 
-    /// Returns false if only the node's concurrency limit applies.
+    /// Returns false if only the node's default concurrency limit applies.
     pub(crate) fn has_own_limits(&self) -> bool {
         self.has_own_limits
     }
@@ -120,7 +123,10 @@ mod tests {
         let _running = first.enter().await;
         first.wait_for_rate_limit().await;
         let wider = limiter(100, 1, Some(&first));
-        assert_eq!((wider.concurrency_max, wider.running(), rate_limited_ms(&wider, 1).await), (8, 0, 1_000));
+        assert_eq!(
+            (wider.concurrency_max, wider.running(), rate_limited_ms(&wider, 1).await),
+            (100, 0, 1_000)
+        );
         let faster = limiter(1, 2, Some(&first));
         assert!(faster.try_enter().is_none());
         assert_eq!(rate_limited_ms(&faster, 1).await, 0);

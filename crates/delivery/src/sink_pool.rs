@@ -14,7 +14,7 @@ use fanfare_sinks::{Factory, Sink};
 use parking_lot::Mutex;
 
 use crate::{
-    DeliveryOptions, RetryPolicy, attempt_metrics::AttemptMetrics, judgement::SharedBreaker,
+    DeliveryOptions, RetryPolicy, attempt_metrics::AttemptMetrics, circuit_breaker::SharedBreaker,
     sink_limiter::SinkLimiter,
 };
 
@@ -128,6 +128,7 @@ fn with_settings(of_node: &RetryPolicy, settings: &DeliverySettings) -> RetryPol
         initial_ms: settings.retry_initial_ms.unwrap_or(of_node.initial_ms).min(max_ms),
         max_ms,
         attempts_max: settings.attempts_max.or(of_node.attempts_max),
+        poison_after_ms: of_node.poison_after_ms.filter(|_| settings.profile.is_standard()),
         rejections_min: if settings.profile.is_standard() { of_node.rejections_min } else { 0 },
         ..of_node.clone()
     }

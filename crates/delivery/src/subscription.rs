@@ -18,6 +18,7 @@ mod attempt;
 mod counters;
 mod cursor;
 mod outcome;
+mod parking;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -32,8 +33,8 @@ use self::{
     state::SubscriptionState,
 };
 use crate::{
+    circuit_breaker::CircuitBreaker,
     filter::{AttachedFilters, FilterHistory},
-    judgement::CircuitBreaker,
     memory_budget::{AccountMemory, ParkedKeyReservation},
     sink_pool::OpenSink,
 };
@@ -59,8 +60,10 @@ pub(crate) struct Locked {
     pub(crate) sink: Option<Arc<OpenSink>>,
     pub(crate) worker_runs: bool,
     parked_key_reservation: ParkedKeyReservation,
-    /// The remaining number of dead letter lookups.
+    /// The number of dead letter lookups so far.
     dead_letter_lookups: u32,
+    /// The number of parked keys that were restored from the replicated state.
+    inherited_parked_keys: u32,
     /// Boxed because it is almost always empty.
     uncertain_dead_letters: Option<Box<UncertainDeadLetters>>,
     /// Whether the subscription is in the leader's progress queue.
@@ -79,8 +82,7 @@ impl Subscription {
         machine: SubscriptionState,
         attached_filters: AttachedFilters,
     ) -> Arc<Self> {
-        let dead_letter_lookups =
-            DEAD_LETTER_LOOKUPS * (machine.options.window_events + machine.parked_keys());
+        let inherited_parked_keys = u32::try_from(machine.parked_keys()).unwrap_or(u32::MAX);
         let mut locked = Locked {
             machine: MachineSlot::Awake(Box::new(machine)),
             attached_filters,
@@ -88,7 +90,8 @@ impl Subscription {
             sink: None,
             worker_runs: false,
             parked_key_reservation: memory.parked_key_reservation(),
-            dead_letter_lookups: u32::try_from(dead_letter_lookups).unwrap_or(u32::MAX),
+            dead_letter_lookups: 0,
+            inherited_parked_keys,
             uncertain_dead_letters: None,
             progress_queued: false,
         };
@@ -103,8 +106,12 @@ impl Subscription {
     /// since its last advance, and for the first event of each parked key. Limiting the lookups accordingly avoids
     /// checking a large backlog or the same event repeatedly.
     pub(crate) fn take_dead_letter_lookup(&self) -> bool {
-        let lookups = &mut self.lock().dead_letter_lookups;
-        std::mem::replace(lookups, lookups.saturating_sub(1)) > 0
+        let mut locked = self.lock();
+        let window_events = locked.machine.wake().window.limits.events;
+        let lookups_max = DEAD_LETTER_LOOKUPS * (window_events + locked.inherited_parked_keys as usize);
+        let is_allowed = (locked.dead_letter_lookups as usize) < lookups_max;
+        locked.dead_letter_lookups += u32::from(is_allowed);
+        is_allowed
     }
 
     /// Records that a dead letter write for the event had an unknown outcome.
@@ -174,7 +181,7 @@ impl Locked {
         let breaker: &mut CircuitBreaker = match &mut shared {
             Some(guard) => guard,
             None => {
-                without_sink = CircuitBreaker::new(usize::MAX);
+                without_sink = CircuitBreaker::new(1);
                 &mut without_sink
             }
         };

@@ -362,6 +362,7 @@ fn delivery_options() -> DeliveryOptions {
         attempts_max: Some(2),
         rejections_min: 2,
         rejected_for_min_ms: 10,
+        poison_after_ms: None,
         probe_initial_ms: 5,
         probe_max_ms: 50,
     };

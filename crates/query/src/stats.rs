@@ -171,7 +171,8 @@ impl Queries<'_> {
                 stats.state = State::Active;
             }
             if is_follower && let Some((_, Some(cursor))) = partition.progress(id) {
-                stats.add_failures(cursor.parked.len(), cursor.outage.map(|outage| outage.reason));
+                let failing_keys = cursor.parked.iter().filter(|parked| parked.attempts > 0).count();
+                stats.add_failures(failing_keys, cursor.outage.map(|outage| outage.reason));
             }
             // Read the replicated counters first. If the subscription is detached in between, they are still
             // consistent.

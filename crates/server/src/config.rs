@@ -224,7 +224,7 @@ pub(crate) struct DeliveryConfig {
     pub(crate) window_bytes: ByteSize,
     /// Progress is replicated after half a window or after this interval, whichever comes first.
     pub(crate) advance_interval: Span,
-    /// The maximum number of concurrent requests per sink.
+    /// The maximum number of concurrent requests for sinks that do not set their own.
     pub(crate) sink_concurrency: usize,
     /// The maximum number of failing keys per subscription and partition that are parked, with only their position kept
     /// in memory.
@@ -236,9 +236,9 @@ pub(crate) struct DeliveryConfig {
     /// The factor by which the retry delay grows.
     pub(crate) retry_factor: f64,
     /// The number of failed attempts after which an event is dead-lettered, provided that other events succeed. If 0,
-    /// retention is the only limit.
+    /// there is no limit.
     pub(crate) attempts_max: u32,
-    /// The delay before the first probe of an unavailable sink.
+    /// The minimum delay between probes of an unavailable sink.
     pub(crate) probe_initial: Span,
     /// The maximum delay between probes.
     pub(crate) probe_max: Span,
@@ -253,16 +253,16 @@ pub(crate) struct DeliveryConfig {
 impl Default for DeliveryConfig {
     fn default() -> Self {
         Self {
-            window_events: 256,
+            window_events: 1024,
             window_bytes: ByteSize::mib(4),
             advance_interval: Span::millis(50),
-            sink_concurrency: 64,
+            sink_concurrency: 256,
             parked_keys_max: 16_384,
             retry_initial: Span::seconds(1),
             retry_max: Span::seconds(600),
             retry_factor: 2.0,
             attempts_max: 0,
-            probe_initial: Span::millis(500),
+            probe_initial: Span::seconds(1),
             probe_max: Span::seconds(30),
             drain_timeout: Span::seconds(10),
             allow_cidrs: Vec::new(),
@@ -291,8 +291,8 @@ pub(crate) struct SinksConfig {
 impl Default for SinksConfig {
     fn default() -> Self {
         Self {
-            connections_max: 1024,
-            account_connections_max: 256,
+            connections_max: 2048,
+            account_connections_max: 1024,
             memory_bytes: ByteSize::mib(512),
             account_memory_bytes: ByteSize::mib(32),
             show_private_responses: false,
@@ -455,6 +455,7 @@ impl Config {
                 max_ms: delivery.retry_max.as_millis(),
                 factor: delivery.retry_factor,
                 attempts_max: (delivery.attempts_max > 0).then_some(delivery.attempts_max),
+                poison_after_ms: Some(RetryPolicy::POISON_AFTER_MS),
                 rejections_min: RetryPolicy::REJECTIONS_MIN,
                 rejected_for_min_ms: RetryPolicy::REJECTED_FOR_MIN_MS,
                 probe_initial_ms: delivery.probe_initial.as_millis(),

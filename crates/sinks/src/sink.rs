@@ -56,8 +56,8 @@ pub enum Outcome {
     Throttled { after: Option<Duration>, why: Failure },
     /// The receiver rejected the event permanently.
     Rejected { why: Failure },
-    /// No event can be delivered, for example because the connection failed, the credentials were rejected or the
-    /// destination is gone.
+    /// No event can be delivered, for example because the connection failed. This pauses the whole sink, so it must
+    /// not be used for a failure that one event can cause.
     SinkDown { after: Option<Duration>, why: Failure },
 }
 

@@ -30,7 +30,7 @@ ROLE, EXTERNAL_ID = "arn:aws:iam::123456789012:role/events", "known-to-both"
 TWILIO_TOKEN = "0123456789abcdef0123456789abcdef"
 REPEATS = 6
 KILL_AFTER = 700
-WINDOW = 256
+WINDOW = 1024
 DEADLINE_S = 120
 
 

@@ -52,6 +52,8 @@ pub(crate) fn check_reason(
     let age_ms = dead_letter.time.0.saturating_sub(dead_letter.append_time.0);
     let is_true = match dead_letter.reason {
         "rejected" => rejections > 0,
+        // The table of parked keys is small enough to fill up, which dead-letters the oldest failing events.
+        "attempts_exhausted" => dead_letter.attempts > 0,
         "retention" => retention.overtakes(age_ms),
         _ => false,
     };

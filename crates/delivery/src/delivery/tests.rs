@@ -94,6 +94,7 @@ impl Default for Setup {
             max_ms: 20,
             factor: 2.0,
             attempts_max: Some(4),
+            poison_after_ms: None,
             rejections_min: 4,
             rejected_for_min_ms: 200,
             probe_initial_ms: 5,

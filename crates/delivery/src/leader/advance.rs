@@ -231,12 +231,12 @@ mod tests {
 
     fn deliver_one(subscription: &Subscription) {
         let actions = on(subscription, SubscriptionEvent::PermitGranted(machines::SINGLE));
-        let [Action::StartAttempt { items, .. }] = <[Action; 1]>::try_from(actions).unwrap() else {
+        let [Action::StartAttempt { items, attempt }] = <[Action; 1]>::try_from(actions).unwrap() else {
             panic!("an attempt starts")
         };
         let results =
             items.into_iter().map(|item| AttemptResult { item, outcome: SinkOutcome::OK }).collect();
-        on(subscription, SubscriptionEvent::AttemptFinished { results, atomic: false });
+        on(subscription, SubscriptionEvent::AttemptFinished { attempt, results, atomic: false });
     }
 
     fn apply(batch: &AdvanceBatch) {

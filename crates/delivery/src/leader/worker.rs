@@ -27,8 +27,8 @@ use super::LeaderContext;
 use crate::{
     attempt::{Attempt, Origin},
     catch_up_limiter::ProgressFloor,
+    circuit_breaker::AttemptTicket,
     filter::FilterHistory,
-    judgement::AttemptTicket,
     sink_permit::SinkPermit,
     sink_pool::OpenSink,
     subscription::{
@@ -251,9 +251,9 @@ impl Worker {
         let mut work = std::mem::take(&mut self.actions.work);
         for action in work.drain(..) {
             match action {
-                Action::StartAttempt { items, probe } => {
+                Action::StartAttempt { items, attempt } => {
                     let permit = permit.take().expect("a permit allows one attempt");
-                    let ticket = open.breaker.clone().ticket(probe);
+                    let ticket = open.breaker.clone().ticket(attempt);
                     self.start_attempt(items, open.clone(), permit, ticket);
                 }
                 action => {
@@ -307,7 +307,13 @@ impl Worker {
             self.progress_floor = ProgressFloor::default();
             return false;
         }
-        if self.context.delivery.limits.catch_up.allows(self.attempts_running, &self.progress_floor) {
+        let latency_ms =
+            self.breaker.as_ref().map_or(0, |watched| watched.sink.breaker.lock().base_latency_ms());
+        if self.context.delivery.limits.catch_up.allows(
+            self.attempts_running,
+            &self.progress_floor,
+            latency_ms,
+        ) {
             return false;
         }
         self.progress_floor.record_limited(Instant::now(), machine.lag(self.context.fan_out_offset()));
@@ -361,13 +367,13 @@ impl Worker {
                 }
                 let watched = self.breaker.as_ref().map(|watched| &watched.sink);
                 let watched = watched.map(|sink| (sink.clone(), sink.breaker.lock().outage()));
-                self.on(SubscriptionEvent::AttemptFinished { results, atomic });
+                self.on(SubscriptionEvent::AttemptFinished { attempt: ticket.attempt, results, atomic });
                 if let Some((sink, before)) = watched {
                     // Release the breaker's lock here. The subscription's lock must be acquired first.
                     let after = sink.breaker.lock().outage();
                     sink_log::transition(&self.subscription, self.context.partition.id(), before, after);
                 }
-                // Drop the ticket after recording the outcome, so that it does not return a probe that has completed.
+                // Drop the ticket after recording the outcome, so that no attempt starts before the breaker opens.
                 drop(ticket);
                 return self.wake_draining_leader();
             }

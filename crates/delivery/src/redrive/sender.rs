@@ -15,10 +15,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     attempt::{Attempt, Origin, OutageChange, size_violation},
+    backoff::Timing,
+    circuit_breaker::{Allowed, AttemptKind, AttemptTicket, StartedAttempt},
     context::DeliveryContext,
     dead_letters::StoredDeadLetter,
     filter::{Filter, FilterRecord, PinnedEvent, check_pins},
-    judgement::{Allowed, AttemptTicket, History, KeySource, Pause, Verdict, judge_and_record},
+    retry::{FailureHistory, KeyContext, Verdict},
     sink_permit::SinkPermit,
     sink_pool::OpenSink,
 };
@@ -57,17 +59,9 @@ struct Target {
     capabilities: Capabilities,
 }
 
-/// The failed attempts of one dead letter.
-#[derive(Default)]
-struct Failures {
-    attempts: u32,
-    /// The sink's delivery count at the last failure.
-    at_deliveries: Option<u64>,
-}
-
 impl DeadLetterSender<'_> {
     pub(super) async fn send(&self, stored: &StoredDeadLetter) -> SendResult {
-        let mut failures = Failures::default();
+        let mut failures = FailureHistory::default();
         while !self.stop.is_cancelled() {
             let Some(target) = self.target() else {
                 self.stop.run_until_cancelled(sleep(POLL_INTERVAL)).await;
@@ -79,7 +73,8 @@ impl DeadLetterSender<'_> {
                 None => break,
             };
             let sink = &target.sink;
-            let Some(Some((permit, ticket))) = self.stop.run_until_cancelled(self.admit(sink)).await else {
+            let Some(Some((permit, ticket))) = self.stop.run_until_cancelled(self.admit(stored, sink)).await
+            else {
                 continue;
             };
             let StartRedrive { account, subscription, .. } = *self.redrive;
@@ -94,9 +89,9 @@ impl DeadLetterSender<'_> {
                 origin: Origin::Resend,
             };
             let outcomes = attempt.send(|| self.sends_to(sink)).await;
-            let next = self.record(stored, sink, &outcomes[0], &mut failures);
-            // Release the ticket only after recording the outcome. Otherwise a failed probe would be repeated
-            // immediately.
+            let next = self.record(stored, sink, &ticket.attempt, &outcomes[0], &mut failures);
+            // Release the ticket only after recording the outcome. Otherwise another attempt could start before
+            // the breaker opens.
             drop(ticket);
             match next {
                 ControlFlow::Break(fate) => return fate,
@@ -152,10 +147,14 @@ impl DeadLetterSender<'_> {
     }
 
     /// Waits for the sink's circuit breaker and limits. Returns `None` if the caller must look up the sink and try
-    /// again.
-    async fn admit(&self, sink: &Arc<OpenSink>) -> Option<(SinkPermit, AttemptTicket)> {
+    /// again. A dead letter has failed before, so its attempts are scheduled as retries and are no evidence of an outage.
+    async fn admit(
+        &self,
+        stored: &StoredDeadLetter,
+        sink: &Arc<OpenSink>,
+    ) -> Option<(SinkPermit, AttemptTicket)> {
         let mut changes = sink.breaker.watch();
-        let allowed = sink.breaker.lock().allowed(self.context.now_ms());
+        let allowed = sink.breaker.lock().allowed(AttemptKind::Retry, self.context.now_ms());
         if let Allowed::Nothing { until_ms } = allowed {
             let until =
                 until_ms.map_or_else(|| Instant::now() + POLL_INTERVAL, |at| self.context.instant_of(at));
@@ -171,10 +170,17 @@ impl DeadLetterSender<'_> {
         let permit = self.context.limits.sinks.acquire(sink).await;
         self.sends_to(sink).then_some(())?;
         let mut breaker = sink.breaker.lock();
-        if matches!(breaker.allowed(self.context.now_ms()), Allowed::Nothing { .. }) {
+        if matches!(breaker.allowed(AttemptKind::Retry, self.context.now_ms()), Allowed::Nothing { .. }) {
             return None;
         }
-        Some((permit, sink.breaker.clone().ticket(breaker.start_attempt())))
+        let attempt = breaker.start_attempt(AttemptKind::Retry, None, self.timing(stored, sink));
+        Some((permit, sink.breaker.clone().ticket(attempt)))
+    }
+
+    fn timing<'s>(&self, stored: &StoredDeadLetter, sink: &'s OpenSink) -> Timing<'s> {
+        let now_ms = self.context.now_ms();
+        let random = (stored.key.0 ^ self.context.seed ^ now_ms).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        Timing { now_ms, policy: &sink.retry, random }
     }
 
     /// Records an outcome in the sink's circuit breaker. Returns the final result, or the delay before the next
@@ -183,49 +189,35 @@ impl DeadLetterSender<'_> {
         &self,
         stored: &StoredDeadLetter,
         sink: &OpenSink,
+        attempt: &StartedAttempt,
         outcome: &Outcome,
-        failures: &mut Failures,
+        failures: &mut FailureHistory,
     ) -> ControlFlow<SendResult, Duration> {
         let cause = outcome.failure().map(ToString::to_string).unwrap_or_default();
         match outcome {
             Outcome::Withheld => return ControlFlow::Continue(POLL_INTERVAL),
-            // The event has failed before, so another rejection is no evidence that the sink is down.
+            // The event has failed before, so a rejection needs no confirmation.
             Outcome::Rejected { .. } => return ControlFlow::Break(SendResult::Stays(cause)),
             _ => {}
         }
-        let (subscription, retry, now_ms) = (self.redrive.subscription, &sink.retry, self.context.now_ms());
-        let random = (stored.key.0 ^ self.context.seed ^ now_ms).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let pause = |after| Pause { now_ms, retry, after, random };
+        let (subscription, timing) = (self.redrive.subscription, self.timing(stored, sink));
         let mut breaker = sink.breaker.lock();
         let before = breaker.outage();
-        let history = History {
-            source: KeySource { subscription, key: stored.key },
-            now_ms,
-            is_down: breaker.is_down(),
-            deliveries: breaker.deliveries(),
-            streak: breaker.streak(),
-            failed_at_deliveries: failures.at_deliveries,
-            outage_at_deliveries: failures.at_deliveries,
-            rejections: None,
-            has_other_keys: true,
-        };
-        failures.at_deliveries = Some(history.deliveries);
-        let next = match judge_and_record(&history, outcome, retry, random, &mut breaker) {
-            Verdict::Deliver => ControlFlow::Break(SendResult::Delivered),
-            Verdict::Retry { after, suspect } => {
-                failures.attempts += 1;
-                let attempts_max = retry.attempts_max.or_else(|| (!suspect).then_some(DEFAULT_ATTEMPTS_MAX));
-                match pause(after).retry_delay_ms(&breaker, failures.attempts, attempts_max, suspect) {
-                    Some(delay_ms) => ControlFlow::Continue(Duration::from_millis(delay_ms)),
-                    None => ControlFlow::Break(SendResult::Stays(cause.clone())),
-                }
+        breaker.record(attempt, std::iter::once(outcome), timing);
+        let verdict = failures.record(outcome, attempt, KeyContext::default(), &mut breaker, timing);
+        let is_exhausted = sink.retry.attempts_max.is_none()
+            && !failures.is_suspect()
+            && failures.attempts >= DEFAULT_ATTEMPTS_MAX;
+        let next = match verdict {
+            Verdict::Delivered => ControlFlow::Break(SendResult::Delivered),
+            Verdict::RetryAt(at_ms) if !is_exhausted => {
+                ControlFlow::Continue(Duration::from_millis(at_ms.saturating_sub(timing.now_ms)))
             }
-            Verdict::Throttle { after } => {
-                pause(after).throttle(&mut breaker);
-                ControlFlow::Continue(Duration::ZERO)
+            Verdict::RetryAt(_) | Verdict::DeadLetter(_) => {
+                ControlFlow::Break(SendResult::Stays(cause.clone()))
             }
             // The circuit breaker delays the next attempt.
-            _ => ControlFlow::Continue(Duration::ZERO),
+            Verdict::Requeue => ControlFlow::Continue(Duration::ZERO),
         };
         let (after, partition) = (breaker.outage(), self.partition.id());
         drop(breaker);

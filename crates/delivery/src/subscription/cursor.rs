@@ -73,7 +73,7 @@ impl SubscriptionState {
     /// Returns true if half the window is only waiting for replication.
     pub(crate) fn needs_advance(&self) -> bool {
         let unproposed = self.window.settled_unreplicated() - self.counters.proposed_settled();
-        unproposed * 2 >= self.options.window_events
+        unproposed * 2 >= self.window.limits.events
     }
 
     /// Returns true if there is a match that must be in the advance that moves the frontier past it.

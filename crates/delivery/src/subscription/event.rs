@@ -5,7 +5,11 @@ use fanfare_partition::Reason;
 use fanfare_sinks::{Capabilities, Outcome};
 
 use super::buffered_event::{AttemptItem, BufferedEvent, DeadLetterRequest, EventSummary, SchemaCheck};
-use crate::{RetryPolicy, judgement::CircuitBreaker};
+use crate::{
+    RetryPolicy,
+    backoff::Timing,
+    circuit_breaker::{CircuitBreaker, StartedAttempt},
+};
 
 /// An input to the state machine.
 #[derive(Debug)]
@@ -23,6 +27,7 @@ pub(crate) enum SubscriptionEvent {
     PermitGranted(Capabilities),
     /// An attempt ended, with one outcome for each event, in order.
     AttemptFinished {
+        attempt: StartedAttempt,
         results: Vec<AttemptResult>,
         atomic: bool,
     },
@@ -193,13 +198,19 @@ pub(crate) struct Inputs<'a> {
     pub(crate) retry: &'a RetryPolicy,
 }
 
+impl<'a> Inputs<'a> {
+    pub(super) fn timing(&self) -> Timing<'a> {
+        Timing { now_ms: self.now_ms, policy: self.retry, random: self.random }
+    }
+}
+
 /// Work for the subscription's worker. Each action completes with a [`SubscriptionEvent`].
 #[derive(Debug)]
 pub(crate) enum Action {
-    /// Send the events to the sink. `probe` numbers the attempt if it is a probe of the circuit breaker.
+    /// Send the events to the sink.
     StartAttempt {
         items: Vec<AttemptItem>,
-        probe: Option<u64>,
+        attempt: StartedAttempt,
     },
     Read(ReadAction),
     /// Check the events against the pinned schema versions.

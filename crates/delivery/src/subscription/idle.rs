@@ -1,12 +1,13 @@
 //! A compact representation for idle subscriptions. Most subscriptions are idle most of the time, and then keep only
 //! their counters and log position.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::sync::Arc;
 
 use fanfare_model::{Offset, SubscriptionId, Timestamp};
 use fanfare_partition::{Counters, Outcome};
 
 use super::{
+    attempt::ReadyQueues,
     counters::ProgressCounters,
     dead_letter_queue::DeadLetterQueue,
     key_queue::KeyQueues,
@@ -108,7 +109,7 @@ impl MachineSlot {
 
 impl IdleState {
     fn of(machine: &SubscriptionState) -> Option<Self> {
-        let Failures { last_failure, restored_outage, proposed_outage, last_outage: _ } = &machine.failures;
+        let Failures { last_failure, restored_outage, proposed_outage, .. } = &machine.failures;
         let is_idle = machine.is_done()
             && machine.low_water().is_none()
             && machine.parked_keys.unproposed() == (0, 0)
@@ -136,12 +137,9 @@ impl IdleState {
             id: self.id,
             options: self.options.clone(),
             counters: ProgressCounters::restore(self.counters()),
-            window: Window::new(
-                Limits { events: self.options.window_events, bytes: self.options.window_bytes },
-                [],
-            ),
+            window: Window::new(Limits::of(&self.options, 1), []),
             key_queues: KeyQueues::default(),
-            ready: VecDeque::new(),
+            ready: ReadyQueues::default(),
             dead_letters: DeadLetterQueue::default(),
             parked_keys: ParkedKeys::default(),
             position: LogPosition::from(self.position),

@@ -11,11 +11,15 @@ struct KeyQueue {
     /// The number of released events that are not settled: one, or several consecutive events in one batch.
     released: usize,
     waiting: VecDeque<Offset>,
+    /// Whether the key must stay in the window until its released events are settled.
+    is_pinned: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct KeyQueues {
     queues: BTreeMap<KeyHash, KeyQueue>,
+    /// The total length of all queues.
+    waiting: usize,
 }
 
 impl KeyQueues {
@@ -28,6 +32,7 @@ impl KeyQueues {
             return true;
         }
         queue.waiting.push_back(offset);
+        self.waiting += 1;
         false
     }
 
@@ -36,6 +41,7 @@ impl KeyQueues {
         let queue = self.queues.get_mut(&key)?;
         let next = queue.waiting.pop_front()?;
         queue.released += 1;
+        self.waiting -= 1;
         Some(next)
     }
 
@@ -48,6 +54,7 @@ impl KeyQueues {
         assert!(queue.released > 1, "invariant violation: the head of a key queue is requeued");
         queue.released -= 1;
         queue.waiting.push_front(offset);
+        self.waiting += 1;
     }
 
     /// Records that the first released event is settled. If it was the only one, releases and returns the next.
@@ -63,7 +70,8 @@ impl KeyQueues {
         }
         match queue.waiting.pop_front() {
             Some(next) => {
-                queue.released = 1;
+                (queue.released, queue.is_pinned) = (1, false);
+                self.waiting -= 1;
                 Some(next)
             }
             None => {
@@ -73,18 +81,41 @@ impl KeyQueues {
         }
     }
 
+    /// Excludes the key from [`Self::longest`] until its released events are settled. This is needed if they may be
+    /// settled out of order, which a parked key cannot represent.
+    pub(crate) fn pin(&mut self, key: KeyHash) {
+        if let Some(queue) = self.queues.get_mut(&key) {
+            queue.is_pinned = true;
+        }
+    }
+
+    /// Returns the key with the most waiting events, and those events.
+    pub(crate) fn longest(&self) -> Option<(KeyHash, &VecDeque<Offset>)> {
+        let queues = self.queues.iter().filter(|(_, queue)| !queue.is_pinned);
+        queues.map(|(key, queue)| (*key, &queue.waiting)).max_by_key(|(_, waiting)| waiting.len())
+    }
+
+    /// Returns the number of events that wait for an earlier event with their key.
+    pub(crate) fn waiting(&self) -> usize {
+        self.waiting
+    }
+
+    pub(crate) fn contains(&self, key: KeyHash) -> bool {
+        self.queues.contains_key(&key)
+    }
+
     /// Removes the key when its events leave the window.
     pub(crate) fn close(&mut self, key: KeyHash) {
-        self.queues.remove(&key);
+        self.waiting -= self.queues.remove(&key).map_or(0, |queue| queue.waiting.len());
     }
 
     pub(crate) fn clear(&mut self) {
-        self.queues.clear();
+        *self = Self::default();
     }
 
     #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
-        self.queues.is_empty()
+        self.queues.is_empty() && self.waiting == 0
     }
 }
 

@@ -232,6 +232,11 @@ impl LogPosition {
         self.backlog().is_some_and(|backlog| !backlog.read_ahead.is_empty())
     }
 
+    /// Returns the size of the next read-ahead event, or 0 if there is none.
+    pub(super) fn next_size_bytes(&self) -> usize {
+        self.backlog().and_then(|backlog| backlog.read_ahead.front()).map_or(0, |event| event.bytes.len())
+    }
+
     pub(super) fn next_read_ahead(&mut self) -> Option<BufferedEvent> {
         match &mut self.catch_up {
             CatchUp::Lagging(backlog) => backlog.read_ahead.pop_front(),

@@ -1,163 +1,151 @@
-//! Applies an attempt's outcomes. Each event is delivered, parked, held or dead-lettered.
+//! Applies an attempt's outcomes. Each event is delivered, requeued, parked or dead-lettered.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::{BTreeMap, BTreeSet};
 
 use fanfare_environment::{Bug, planted};
 use fanfare_model::KeyHash;
 use fanfare_partition::{Outcome as Settlement, Reason};
-use fanfare_sinks::Outcome;
+use fanfare_sinks::{Failure, Outcome};
 
 use super::{
     buffered_event::{AttemptItem, DeadLetterRequest},
     event::{AttemptResult, Inputs},
-    parked_keys::{KeyFailures, Phase},
-    state::{Candidate, LastOutage, SubscriptionState},
+    parked_keys::Phase,
+    state::{Candidate, SubscriptionState},
 };
 use crate::{
-    backoff::retry_delay_ms,
-    judgement::{History, KeySource, Pause, Rejections, Verdict, judge_and_record},
+    circuit_breaker::StartedAttempt,
+    retry::{KeyContext, Verdict},
 };
 
 /// What happened to an earlier event with the same key in the batch, which affects how later events are handled.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Earlier {
     DeadLettered,
-    Failed,
+    Pending,
 }
 
 impl SubscriptionState {
-    /// Like [`Self::finish`], for a sink that returns one outcome per batch. A failure does not identify the event at
-    /// fault, so each event is retried alone before it is classified.
-    pub(super) fn finish_atomic(&mut self, results: Vec<AttemptResult>, inputs: &mut Inputs<'_>) {
-        let failed = |result: &AttemptResult| {
-            matches!(result.outcome, Outcome::Retry { .. } | Outcome::Rejected { .. })
-        };
-        let first_key = results.first().map(|result| result.item.event.key);
-        if results.iter().all(|result| Some(result.item.event.key) == first_key)
-            || !results.iter().all(failed)
-        {
-            // With a single key, its first event is retried alone whichever event is at fault.
-            self.finish(results, inputs);
-            return;
+    /// Applies an attempt's outcomes. If `atomic` is true, the receiver gave one response for all events that were sent.
+    pub(super) fn finish(
+        &mut self,
+        attempt: &StartedAttempt,
+        mut results: Vec<AttemptResult>,
+        atomic: bool,
+        inputs: &mut Inputs<'_>,
+    ) {
+        let timing = inputs.timing();
+        inputs.breaker.record(attempt, results.iter().map(|result| &result.outcome), timing);
+        for AttemptResult { item, outcome } in &mut results {
+            // The key may have been parked during the attempt.
+            item.parked = self.parked_keys.get(item.event.key).is_some();
+            match outcome.failure() {
+                Some(why) => self.failures.last_failure = why.to_string(),
+                None if *outcome != Outcome::Withheld => self.failures.last_failure.clear(),
+                None => {}
+            }
         }
+        let sent = || results.iter().filter(|result| was_sent(&result.outcome));
+        let (events, size_bytes) = (sent().count(), sent().map(|result| result.item.event.bytes.len()).sum());
+        let shared_outcome = sent().next().filter(|_| atomic).map(|result| &result.outcome);
+        match shared_outcome {
+            Some(Outcome::Delivered { .. }) => inputs.breaker.batch_size.delivered(size_bytes),
+            Some(Outcome::Rejected { .. }) => inputs.breaker.batch_size.rejected(events, size_bytes),
+            _ => {}
+        }
+        if events > 1 && matches!(shared_outcome, Some(Outcome::Retry { .. } | Outcome::Rejected { .. })) {
+            self.split(results, events.div_ceil(2), inputs.now_ms);
+        } else {
+            self.apply_outcomes(attempt, results, inputs);
+        }
+    }
+
+    /// Requeues the events of a failed batch for batches of at most `events_max`. The failure does not identify the
+    /// event at fault, so it counts against none of them.
+    fn split(&mut self, results: Vec<AttemptResult>, events_max: usize, now_ms: u64) {
         let mut keys = BTreeSet::new();
-        let (mut first, mut later) = (Vec::new(), Vec::new());
-        for AttemptResult { item, outcome } in results {
-            if let Outcome::Retry { why, .. } | Outcome::Rejected { why } = outcome {
-                self.failures.last_failure = why.to_string();
-            }
-            if item.parked {
-                self.parked_keys.update(item.event.key, |parked| parked.failures.send_alone = true);
-            } else {
-                self.window.set_send_alone(item.event.offset);
-            }
-            if keys.insert(item.event.key) { first.push(item) } else { later.push(item) }
+        let (first, later): (Vec<_>, Vec<_>) =
+            results.into_iter().map(|result| result.item).partition(|item| keys.insert(item.event.key));
+        for item in first.iter().chain(&later) {
+            self.window.limit_batch(item.event.offset, events_max);
         }
-        self.requeue(later);
+        self.requeue_followers(later);
         for item in first.iter().rev() {
             if item.parked {
-                self.put_back(item, inputs.now_ms);
+                self.parked_keys.update(item.event.key, |parked| parked.batch_events_max = events_max);
+                self.requeue(item, now_ms);
             } else if self.window.get(item.event.offset).is_some() {
                 self.window.set_busy(item.event.offset, false);
-                self.ready.push_front(Candidate::Window(item.event.offset));
+                self.ready.first_attempts.push_front(Candidate::Window(item.event.offset));
             }
         }
     }
 
-    /// Classifies and applies an attempt's outcomes in order.
-    pub(super) fn finish(&mut self, results: Vec<AttemptResult>, inputs: &mut Inputs<'_>) {
-        let mut earlier: Vec<(KeyHash, Earlier)> = Vec::new();
-        let mut requeued = Vec::new();
-        let mut throttled = None;
-        let random = inputs.random;
-        for (index, AttemptResult { item, outcome }) in results.into_iter().enumerate() {
+    fn apply_outcomes(
+        &mut self,
+        attempt: &StartedAttempt,
+        results: Vec<AttemptResult>,
+        inputs: &mut Inputs<'_>,
+    ) {
+        let mut earlier = BTreeMap::new();
+        let mut followers = Vec::new();
+        for AttemptResult { item, outcome } in results {
             let key = item.event.key;
-            let before = earlier.iter().rev().find(|(other, _)| *other == key).map(|(_, why)| *why);
             // At most one event per key fails or is dead-lettered at a time.
-            if before == Some(Earlier::Failed)
-                || before.is_some() && !matches!(outcome, Outcome::Delivered { .. })
-            {
-                requeued.push(item);
+            let is_blocked = earlier.get(&key).is_some_and(|earlier| {
+                *earlier == Earlier::Pending || !matches!(outcome, Outcome::Delivered { .. })
+            });
+            if is_blocked {
+                earlier.insert(key, Earlier::Pending);
+                followers.push(item);
                 continue;
             }
-            inputs.random = random.rotate_left(u32::try_from(index % 64).unwrap_or(0));
-            match self.judge(item, &outcome, inputs) {
-                Verdict::Deliver => {}
-                Verdict::Reject => earlier.push((key, Earlier::DeadLettered)),
-                Verdict::Throttle { after } => {
-                    throttled = throttled.max(Some(after));
-                    earlier.push((key, Earlier::Failed));
-                }
-                Verdict::Withhold
-                | Verdict::Retry { .. }
-                | Verdict::HoldRejected { .. }
-                | Verdict::SinkDown { .. } => {
-                    earlier.push((key, Earlier::Failed));
-                }
-            }
+            inputs.random = inputs.random.rotate_left(1);
+            earlier.extend(self.apply_outcome(attempt, item, &outcome, inputs).map(|state| (key, state)));
         }
-        inputs.random = random;
-        // Do this once per attempt and after its deliveries, because each delivery closes the breaker.
-        if let Some(after) = throttled {
-            pause(after, inputs).throttle(inputs.breaker);
-        }
-        self.requeue(requeued);
+        self.requeue_followers(followers);
     }
 
-    /// Classifies one outcome and acts on the result.
-    fn judge(&mut self, item: AttemptItem, outcome: &Outcome, inputs: &mut Inputs<'_>) -> Verdict {
-        let history = self.history(&item, outcome, inputs);
-        let verdict = judge_and_record(&history, outcome, inputs.retry, inputs.random, inputs.breaker);
-        let was_down = history.is_down;
-        match outcome {
-            Outcome::Delivered { .. } => self.failures.last_failure.clear(),
-            Outcome::Withheld => {}
-            Outcome::Rejected { why }
-            | Outcome::Retry { why, .. }
-            | Outcome::Throttled { why, .. }
-            | Outcome::SinkDown { why, .. } => self.failures.last_failure = why.to_string(),
-        }
-        match verdict {
-            Verdict::Deliver => {
+    /// Applies one event's outcome. Returns `None` if the event was delivered.
+    fn apply_outcome(
+        &mut self,
+        attempt: &StartedAttempt,
+        item: AttemptItem,
+        outcome: &Outcome,
+        inputs: &mut Inputs<'_>,
+    ) -> Option<Earlier> {
+        let parked = self.parked_keys.get(item.event.key);
+        let mut failures = parked.map(|parked| parked.failures).unwrap_or_default();
+        let key = KeyContext {
+            may_be_poison: parked.is_some_and(|parked| {
+                parked.pending > 1 && parked.previous_dead_letter != Some(Reason::AttemptsExhausted)
+            }),
+            is_only_key: matches!(outcome, Outcome::Rejected { .. }) && !self.has_other_keys(item.event.key),
+        };
+        let timing = inputs.timing();
+        match failures.record(outcome, attempt, key, inputs.breaker, timing) {
+            Verdict::Delivered => {
                 self.settle(&item, Settlement::Delivered, inputs.now_ms);
-                if was_down {
-                    self.parked_keys.make_faultless_due(inputs.now_ms);
-                }
+                None
             }
-            Verdict::Reject => self.dead_letter_after_attempt(item, Reason::Rejected),
-            Verdict::HoldRejected { .. } => self.hold_rejected(&item, &history, inputs),
-            Verdict::Retry { after, suspect } => self.park_or_dead_letter(item, after, suspect, inputs),
-            Verdict::Withhold | Verdict::Throttle { .. } => self.put_back(&item, inputs.now_ms),
-            Verdict::SinkDown { .. } => {
-                if matches!(outcome, Outcome::SinkDown { .. }) && !was_down {
-                    let (offset, deliveries) = (item.event.offset, history.deliveries);
-                    self.failures.last_outage = Some(LastOutage { offset, deliveries });
-                }
-                let is_probe = inputs.breaker.last_failed_probe() == Some(history.source);
-                self.hold(&item, is_probe, inputs);
+            Verdict::Requeue => {
+                self.requeue(&item, inputs.now_ms);
+                Some(Earlier::Pending)
             }
-        }
-        verdict
-    }
-
-    fn history(&self, item: &AttemptItem, outcome: &Outcome, inputs: &Inputs<'_>) -> History {
-        let parked = item.parked.then(|| self.parked_keys.get(item.event.key)).flatten();
-        History {
-            source: KeySource { subscription: self.id, key: item.event.key },
-            now_ms: inputs.now_ms,
-            is_down: inputs.breaker.is_down(),
-            deliveries: inputs.breaker.deliveries(),
-            streak: inputs.breaker.streak(),
-            failed_at_deliveries: parked.and_then(|parked| parked.failures.at_deliveries),
-            outage_at_deliveries: self.failures.outage_at_deliveries(item.event.offset),
-            rejections: parked.and_then(|parked| parked.failures.rejections),
-            has_other_keys: matches!(outcome, Outcome::Rejected { .. }) && self.has_other_keys(item),
+            Verdict::RetryAt(retry_at_ms) => {
+                self.park_failed(&item, failures, retry_at_ms, inputs);
+                Some(Earlier::Pending)
+            }
+            Verdict::DeadLetter(reason) => {
+                let detail = outcome.failure().map(ToString::to_string).unwrap_or_default();
+                self.dead_letter(DeadLetterRequest { item, reason, detail, attempts: failures.attempts });
+                Some(Earlier::DeadLettered)
+            }
         }
     }
 
     /// Returns true if events with other keys may be unsettled.
-    fn has_other_keys(&self, item: &AttemptItem) -> bool {
-        let key = item.event.key;
+    fn has_other_keys(&self, key: KeyHash) -> bool {
         let parked = self.parked_keys.len() - usize::from(self.parked_keys.get(key).is_some());
         parked > 0
             || !self.window.unloaded().is_empty()
@@ -166,7 +154,7 @@ impl SubscriptionState {
     }
 
     /// Requeues these events, in order, behind the earlier events that they were batched with.
-    fn requeue(&mut self, items: Vec<AttemptItem>) {
+    fn requeue_followers(&mut self, items: Vec<AttemptItem>) {
         for item in items.into_iter().rev() {
             if self.window.get(item.event.offset).is_some() {
                 self.window.set_busy(item.event.offset, false);
@@ -175,117 +163,46 @@ impl SubscriptionState {
         }
     }
 
-    /// Dead-letters an in-flight event without attempting it.
-    pub(super) fn dead_letter_without_attempt(&mut self, item: AttemptItem, reason: Reason, detail: String) {
-        let attempts = self.attempts(&item);
-        self.dead_letters.push(DeadLetterRequest { item, reason, detail, attempts });
-    }
-
-    /// Dead-letters an event whose attempt has just failed.
-    fn dead_letter_after_attempt(&mut self, item: AttemptItem, reason: Reason) {
-        let (attempts, detail) = (self.attempts(&item) + 1, self.failures.last_failure.clone());
-        self.dead_letters.push(DeadLetterRequest { item, reason, detail, attempts });
-    }
-
-    /// Returns the item's number of failed attempts, excluding the one that just ended.
-    fn attempts(&self, item: &AttemptItem) -> u32 {
-        let parked = item.parked.then(|| self.parked_keys.get(item.event.key)).flatten();
-        parked.map_or(0, |parked| parked.failures.attempts)
-    }
-
     /// Makes the event a candidate again without counting the attempt.
-    fn put_back(&mut self, item: &AttemptItem, now_ms: u64) {
+    fn requeue(&mut self, item: &AttemptItem, now_ms: u64) {
         if item.parked {
             self.parked_keys.update(item.event.key, |parked| {
                 (parked.phase, parked.retry_at_ms) = (Phase::Waiting, now_ms);
             });
         } else if self.window.get(item.event.offset).is_some() {
             self.window.set_busy(item.event.offset, false);
-            self.ready.push_back(Candidate::Window(item.event.offset));
+            self.ready.first_attempts.push_back(Candidate::Window(item.event.offset));
             // The key's queue stays blocked, so later events wait for this one.
             release_next_if_planted(self, item.event.key);
         }
     }
 
-    /// Parks the key until its next retry, or dead-letters the event if it has no attempts left.
-    fn park_or_dead_letter(
-        &mut self,
-        item: AttemptItem,
-        after: Option<Duration>,
-        suspect: bool,
-        inputs: &Inputs<'_>,
-    ) {
-        let attempts = self.attempts(&item) + 1;
-        let Some(delay_ms) =
-            pause(after, inputs).retry_delay_ms(inputs.breaker, attempts, inputs.retry.attempts_max, suspect)
-        else {
-            if item.parked || self.window.get(item.event.offset).is_some() {
-                self.dead_letter_after_attempt(item, Reason::AttemptsExhausted);
-            }
+    /// Dead-letters an in-flight event without attempting it.
+    pub(super) fn dead_letter_without_attempt(&mut self, item: AttemptItem, reason: Reason, detail: String) {
+        let attempts = self.parked_keys.get(item.event.key).map_or(0, |parked| parked.failures.attempts);
+        self.dead_letter(DeadLetterRequest { item, reason, detail, attempts });
+    }
+
+    fn dead_letter(&mut self, request: DeadLetterRequest) {
+        let (key, offset) = (request.item.event.key, request.item.event.offset);
+        if request.item.parked {
+            // The event may have followed one that was just delivered, which left the key waiting.
+            self.parked_keys.update(key, |parked| (parked.phase, parked.followers) = (Phase::Busy, 0));
+        } else if self.window.get(offset).is_none() {
             return;
-        };
-        let retry_at_ms = inputs.now_ms + delay_ms;
-        let deliveries = inputs.breaker.deliveries();
-        self.park(&item, retry_at_ms, |failures| {
-            (failures.attempts, failures.at_deliveries) = (attempts, Some(deliveries));
-        });
-    }
-
-    /// Holds a rejected event while there is no evidence that the event, rather than the sink, is at fault.
-    fn hold_rejected(&mut self, item: &AttemptItem, history: &History, inputs: &Inputs<'_>) {
-        let attempts = self.attempts(item) + 1;
-        let retry_at_ms = inputs.now_ms + retry_delay_ms(inputs.retry, attempts, None, inputs.random);
-        let (first_ms, at_deliveries) = (inputs.now_ms, history.deliveries);
-        let first = Rejections { first_ms, count: 0, at_deliveries };
-        self.park(item, retry_at_ms, |failures| {
-            failures.attempts = attempts;
-            let earlier = failures.rejections.unwrap_or(first);
-            failures.rejections = Some(Rejections { count: earlier.count + 1, ..earlier });
-        });
-    }
-
-    /// Holds an event while the sink is down, without counting the attempt. A probe's key is moved out of the window,
-    /// so that later events can enter and every key is eventually probed.
-    fn hold(&mut self, item: &AttemptItem, is_probe: bool, inputs: &Inputs<'_>) {
-        if is_probe {
-            let delay_ms = retry_delay_ms(inputs.retry, 1, None, inputs.random);
-            self.park(item, inputs.now_ms + delay_ms, |_| {});
-        } else {
-            self.put_back(item, inputs.now_ms);
         }
-    }
-
-    /// Moves the key's events out of the window, keeping only their count. If no more keys can be parked, the event
-    /// waits in the window.
-    fn park(&mut self, item: &AttemptItem, retry_at_ms: u64, note: impl FnOnce(&mut KeyFailures)) {
-        let (key, offset) = (item.event.key, item.event.offset);
-        if !item.parked {
-            if self.window.get(offset).is_none() {
-                return;
-            }
-            if self.parked_keys.is_full || self.parked_keys.len() >= self.options.parked_keys_max {
-                self.window.delay(offset, retry_at_ms);
-                return;
-            }
-            let offsets = self.window.take_key(key);
-            assert_eq!(
-                offsets.first(),
-                Some(&offset),
-                "invariant violation: the first event of a key is parked with all others of the key"
-            );
-            self.key_queues.close(key);
-            self.parked_keys.insert(&item.event, offsets.len() as u64);
-        }
-        self.parked_keys.update(key, |parked| {
-            (parked.phase, parked.retry_at_ms) = (Phase::Waiting, retry_at_ms);
-            note(&mut parked.failures);
-            parked.drop_buffer();
-        });
+        self.key_queues.pin(key);
+        self.dead_letters.push(request);
     }
 }
 
-fn pause<'a>(after: Option<Duration>, inputs: &Inputs<'a>) -> Pause<'a> {
-    Pause { now_ms: inputs.now_ms, retry: inputs.retry, after, random: inputs.random }
+/// Returns false if the outcome was determined without sending the event.
+fn was_sent(outcome: &Outcome) -> bool {
+    match outcome {
+        Outcome::Withheld => false,
+        Outcome::Rejected { why } => !why.is_unsendable_event() && why.class != Failure::TOO_OLD,
+        _ => true,
+    }
 }
 
 fn release_next_if_planted(state: &mut SubscriptionState, key: KeyHash) {

@@ -1,4 +1,4 @@
-//! Parked keys: keys that are blocked by a failing event, each with its own retry time.
+//! Parked keys: keys that have left the window, because their first event failed or they had too many events in it.
 //!
 //! All of a parked key's matching events at or above `from` are pending by definition. Only their count is kept, and
 //! they are read from the log again when they are due.
@@ -9,14 +9,12 @@ mod key;
 use std::collections::{BTreeMap, BTreeSet};
 
 use fanfare_model::{KeyHash, Offset, Timestamp};
-use fanfare_partition::ParkedKey;
+use fanfare_partition::{ParkedKey, Reason};
 
 use self::index::{KeyIndex, KeySummary};
-pub(super) use self::key::{DeadLetterCause, KeyFailures, ParkedKeyState, Phase};
-use super::{
-    buffered_event::BufferedEvent,
-    event::{KeyScan, ScannedKey},
-};
+pub(super) use self::key::{DeadLetterCause, ParkedKeyState, Phase};
+use super::event::{KeyScan, ScannedKey};
+use crate::{circuit_breaker::CircuitBreaker, retry::FailureHistory};
 
 /// The maximum number of keys per log sweep.
 const SWEEP_KEYS_MAX: usize = 1024;
@@ -52,8 +50,10 @@ pub(super) struct Permissions {
     pub(super) read_retry_at_ms: u64,
     /// Keys below this offset are due to be dead-lettered.
     pub(super) expire_below: Offset,
-    /// The number of events that may become candidates. It is 0 if the sink allows no attempts.
-    pub(super) attempts: usize,
+    /// The number of untried events that may become candidates.
+    pub(super) first_attempts: usize,
+    /// The number of failed events that may become candidates.
+    pub(super) retries: usize,
     /// The maximum size of the parked events in memory.
     pub(super) buffered_bytes_max: usize,
 }
@@ -71,7 +71,7 @@ impl ParkedKeys {
     pub(super) fn restore(records: &[ParkedKey], now_ms: u64) -> Self {
         let mut restored = Self::default();
         for record in records {
-            let failures = KeyFailures { attempts: record.attempts, ..KeyFailures::default() };
+            let failures = FailureHistory::restore(record.attempts);
             let retry_at_ms = now_ms.saturating_add(record.retry_in_ms);
             let parked = ParkedKeyState::at(record.from, record.pending);
             restored.put(record.key, ParkedKeyState { failures, retry_at_ms, is_proposed: true, ..parked });
@@ -80,15 +80,13 @@ impl ParkedKeys {
         restored
     }
 
-    /// Parks the event's key.
+    /// Parks a key whose first pending event is at `from`.
     ///
     /// # Panics
     /// Panics if the key is already parked.
-    pub(super) fn insert(&mut self, event: &BufferedEvent, pending: u64) {
-        let parked = ParkedKeyState::at(event.offset, pending);
-        let is_proposed = self.released.remove(&event.key);
-        let append_time = Some(event.append_time);
-        self.put(event.key, ParkedKeyState { append_time, is_proposed, ..parked });
+    pub(super) fn insert(&mut self, key: KeyHash, from: Offset, pending: u64) {
+        let is_proposed = self.released.remove(&key);
+        self.put(key, ParkedKeyState { is_proposed, ..ParkedKeyState::at(from, pending) });
     }
 
     pub(super) fn get(&self, key: KeyHash) -> Option<&ParkedKeyState> {
@@ -133,14 +131,18 @@ impl ParkedKeys {
         self.keys.len()
     }
 
+    pub(super) fn failing(&self) -> usize {
+        self.index.totals.failing
+    }
+
     /// Returns the number of events in flight.
     pub(super) fn busy(&self) -> usize {
         self.index.totals.busy
     }
 
-    /// Returns the number of events that are queued or in flight. Each uses one window slot.
-    pub(super) fn queued_or_busy(&self) -> usize {
-        self.index.totals.queued + self.index.totals.busy
+    /// Returns true if a key's first event is waiting for its first attempt.
+    pub(super) fn has_untried(&self) -> bool {
+        self.index.totals.untried > 0
     }
 
     pub(super) fn pending(&self) -> u64 {
@@ -193,30 +195,55 @@ impl ParkedKeys {
         }
     }
 
-    pub(super) fn make_all_due(&mut self, now_ms: u64) {
-        self.make_due(now_ms, |_| true);
-    }
-
-    /// Makes keys due if they were parked only by a probe during an outage and have no failure of their own.
-    pub(super) fn make_faultless_due(&mut self, now_ms: u64) {
-        self.make_due(now_ms, |parked| parked.failures.attempts == 0);
-    }
-
-    fn make_due(&mut self, now_ms: u64, applies: impl Fn(&ParkedKeyState) -> bool) {
+    /// Ends the backoff of the waiting keys whose failures match `applies`.
+    pub(super) fn make_due(&mut self, now_ms: u64, applies: impl Fn(&FailureHistory) -> bool) {
         let after = (now_ms.saturating_add(1), KeyHash(0));
-        let later = self.index.unread.range(after..).chain(self.index.buffered.range(after..));
-        let keys: Vec<KeyHash> = later.map(|(_, key)| *key).filter(|key| applies(&self.keys[key])).collect();
+        let later = self.waiting().into_iter().flat_map(|keys| keys.range(after..)).map(|(_, key)| *key);
+        let keys: Vec<KeyHash> = later.filter(|key| applies(&self.keys[key].failures)).collect();
         for key in keys {
-            self.update(key, |parked| parked.retry_at_ms = now_ms);
+            self.update(key, |parked| {
+                parked.retry_at_ms = now_ms;
+                parked.failures.end_backoff();
+            });
         }
     }
 
-    /// Settles the key's first event. Returns false if that event is not at `offset`.
-    pub(super) fn settle(&mut self, key: KeyHash, offset: Offset, now_ms: u64) -> bool {
+    /// Schedules dead letters for the `count` oldest events that failed while others were delivered. Does nothing while
+    /// earlier dead letters are outstanding.
+    pub(super) fn dead_letter_oldest(
+        &mut self,
+        count: usize,
+        breaker: &CircuitBreaker,
+        cause: &DeadLetterCause,
+    ) {
+        if self.index.totals.to_dead_letter > 0 {
+            return;
+        }
+        let is_failing = |key: &KeyHash| {
+            let parked = &self.keys[key];
+            parked.phase == Phase::Waiting && parked.failures.is_overtaken(breaker)
+        };
+        let oldest = self.index.by_from.iter().map(|(_, key)| *key).filter(is_failing).take(count);
+        for key in oldest.collect::<Vec<_>>() {
+            self.update(key, |parked| {
+                (parked.dead_letter_cause, parked.retry_at_ms) = (Some(cause.clone()), 0)
+            });
+        }
+    }
+
+    /// Settles the key's first event, as a dead letter if a reason is given. Returns false if that event is not at
+    /// `offset`.
+    pub(super) fn settle(
+        &mut self,
+        key: KeyHash,
+        offset: Offset,
+        dead_letter: Option<Reason>,
+        now_ms: u64,
+    ) -> bool {
         let Some(parked) = self.keys.get(&key).filter(|parked| parked.from == offset) else { return false };
         assert!(parked.pending > 0, "invariant violation: the event at {offset} is settled and not pending");
         if parked.pending > 1 {
-            self.update(key, |parked| parked.pass(now_ms));
+            self.update(key, |parked| parked.pass(dead_letter, now_ms));
         } else {
             self.remove(key);
         }
@@ -249,23 +276,25 @@ impl ParkedKeys {
             self.index.buffered.iter().map(|(_, key)| *key).filter(|key| is_expired(&self.keys[key]));
         let expires = self.low_water().is_some_and(|oldest| oldest < permissions.expire_below);
         let mut keys: Vec<KeyHash> = if expires { expired.collect() } else { Vec::new() };
-        if permissions.attempts == 0 && self.index.totals.to_dead_letter == 0 {
+        let Permissions { mut first_attempts, mut retries, .. } = *permissions;
+        if first_attempts + retries + self.index.totals.to_dead_letter == 0 {
             return keys;
         }
-        let mut attempts = permissions.attempts;
         for (_, key) in self.index.buffered.range(..=(permissions.now_ms, KeyHash(u64::MAX))) {
             let parked = &self.keys[key];
+            let allowed = if parked.failures.has_failed() { &mut retries } else { &mut first_attempts };
             if parked.dead_letter_cause.is_some() {
                 keys.push(*key);
-            } else if attempts > 0 && !is_expired(parked) {
-                attempts -= 1;
+            } else if *allowed > 0 && !is_expired(parked) {
+                *allowed -= 1;
                 keys.push(*key);
             }
         }
         keys
     }
 
-    /// Selects the longest-waiting keys, so that none starves. The sweep starts at the one that has waited longest.
+    /// Selects the keys to read: expired ones, then untried ones, then retries, each in order of waiting time. The sweep
+    /// starts at the first of them, so that no key starves.
     fn next_sweep(&mut self, permissions: &Permissions) -> Vec<KeyScan> {
         let expired = self.index.by_from.range(..(permissions.expire_below, KeyHash(0))).map(|(_, key)| *key);
         let is_unread = |key: &KeyHash| {
@@ -273,9 +302,14 @@ impl ParkedKeys {
             parked.phase == Phase::Waiting && parked.buffer.is_empty()
         };
         let may_be_read = |key: &KeyHash| self.keys[key].read_retry_at_ms <= permissions.now_ms;
-        let due = self.index.unread.range(..=(permissions.now_ms, KeyHash(u64::MAX))).map(|(_, key)| *key);
-        let due = due.filter(|key| self.keys[key].from >= permissions.expire_below);
-        let due = due.take(if permissions.attempts > 0 { SWEEP_KEYS_MAX } else { 0 });
+        let due = [
+            (&self.index.unread, permissions.first_attempts),
+            (&self.index.unread_retries, permissions.retries),
+        ];
+        let due = due.into_iter().flat_map(|(keys, count)| {
+            let due = keys.range(..=(permissions.now_ms, KeyHash(u64::MAX))).map(|(_, key)| *key);
+            due.filter(|key| self.keys[key].from >= permissions.expire_below).take(count)
+        });
         let scan = |key| self.keys[&key].scan(key);
         let mut scans: Vec<KeyScan> =
             expired.filter(is_unread).chain(due).filter(may_be_read).take(SWEEP_KEYS_MAX).map(scan).collect();
@@ -291,7 +325,16 @@ impl ParkedKeys {
 
     /// Records a key's sweep result up to the subscription's `read_to`. If the log no longer has any of the key's
     /// pending events, releases the key and returns their count.
-    pub(super) fn scanned(&mut self, scanned: ScannedKey, read_to: Offset, retry_at_ms: u64) -> Option<u64> {
+    ///
+    /// The untried keys share `read_ahead_bytes` equally, so that slow keys cannot use up the memory for reads.
+    pub(super) fn scanned(
+        &mut self,
+        scanned: ScannedKey,
+        read_to: Offset,
+        read_ahead_bytes: usize,
+        retry_at_ms: u64,
+    ) -> Option<u64> {
+        let share_bytes = read_ahead_bytes / (self.index.totals.untried + self.index.totals.busy).max(1);
         let ScannedKey { key, events, scanned_to, failed } = scanned;
         let is_lost = self.update(key, |parked| {
             if failed {
@@ -301,6 +344,7 @@ impl ParkedKeys {
             parked.phase = Phase::Waiting;
             parked.scanned_to = scanned_to;
             parked.buffer.extend(events);
+            parked.truncate_buffer(share_bytes);
             if let Some(first) = parked.buffer.front() {
                 parked.from = first.offset;
                 parked.append_time = Some(first.append_time);
@@ -314,8 +358,12 @@ impl ParkedKeys {
     /// them.
     pub(super) fn deadline(&self, now_ms: u64) -> Option<u64> {
         let after = (now_ms.saturating_add(1), KeyHash(0));
-        let next = [self.index.unread.range(after..).next(), self.index.buffered.range(after..).next()];
-        next.into_iter().flatten().map(|(retry_at_ms, _)| *retry_at_ms).min()
+        let next = self.waiting().into_iter().filter_map(|keys| keys.range(after..).next());
+        next.map(|(retry_at_ms, _)| *retry_at_ms).min()
+    }
+
+    fn waiting(&self) -> [&BTreeSet<(u64, KeyHash)>; 3] {
+        [&self.index.unread, &self.index.unread_retries, &self.index.buffered]
     }
 
     /// Drops the buffers of waiting keys.

@@ -13,13 +13,14 @@
 //!
 //! `matched = settled + pending` holds after every event.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::sync::Arc;
 
 use fanfare_model::{KeyHash, Offset, SubscriptionId, Timestamp};
-use fanfare_partition::{Attachment, Counters, CursorRecord, Outcome, Reason, SinkOutage};
+use fanfare_partition::{Attachment, Counters, CursorRecord, OutageReason, Outcome, Reason, SinkOutage};
 
 use super::{
     InputValues,
+    attempt::ReadyQueues,
     buffered_event::{AttemptItem, BufferedEvent, EventSummary, SchemaCheck},
     counters::ProgressCounters,
     dead_letter_queue::DeadLetterQueue,
@@ -31,10 +32,7 @@ use super::{
     parked_keys::ParkedKeys,
     window::{Limits, Window},
 };
-use crate::{
-    DeliveryOptions,
-    judgement::{CircuitBreaker, Outage},
-};
+use crate::{DeliveryOptions, circuit_breaker::CircuitBreaker};
 
 /// The retry delay after a failed read.
 const READ_RETRY_MS: u64 = 1_000;
@@ -54,17 +52,19 @@ pub(super) enum Mode {
     Detached,
 }
 
-/// Recent failures, used to classify later ones and to report status.
+/// The subscription's view of its sink's failures.
 #[derive(Default)]
 pub(super) struct Failures {
-    /// The last event whose failure marked the sink as down.
-    pub(super) last_outage: Option<LastOutage>,
+    /// The sink's recovery count at the last tick.
+    pub(super) recoveries: u64,
+    /// A parked key that has received an event since the last retry, and whose failure may be due to an outage.
+    pub(super) probe_key: Option<KeyHash>,
     /// Empty if the last attempt succeeded.
     pub(super) last_failure: String,
     /// The outage replicated by an earlier leader, kept until the sink is open.
     pub(super) restored_outage: Option<SinkOutage>,
     /// The sink's outage in the newest advance.
-    pub(super) proposed_outage: Option<Outage>,
+    pub(super) proposed_outage: Option<OutageReason>,
 }
 
 impl Failures {
@@ -79,23 +79,6 @@ impl Failures {
         self.proposed_outage = inputs.breaker.outage();
         inputs.breaker.replicated(inputs.now_ms)
     }
-
-    /// If this event caused the last outage, returns the sink's delivery count at that time.
-    pub(super) fn outage_at_deliveries(&self, offset: Offset) -> Option<u64> {
-        self.last_outage.filter(|outage| outage.offset == offset).map(|outage| outage.deliveries)
-    }
-
-    fn on_sink_changed(&mut self, inputs: &mut Inputs<'_>) {
-        self.last_outage = None;
-        inputs.breaker.resume(self.restored_outage.take(), inputs.now_ms);
-    }
-}
-
-#[derive(Clone, Copy)]
-pub(super) struct LastOutage {
-    pub(super) offset: Offset,
-    /// The sink's delivery count at that time.
-    pub(super) deliveries: u64,
 }
 
 pub(crate) struct SubscriptionState {
@@ -104,7 +87,7 @@ pub(crate) struct SubscriptionState {
     pub(super) counters: ProgressCounters,
     pub(super) window: Window,
     pub(super) key_queues: KeyQueues,
-    pub(super) ready: VecDeque<Candidate>,
+    pub(super) ready: ReadyQueues,
     pub(super) dead_letters: DeadLetterQueue,
     pub(super) parked_keys: ParkedKeys,
     pub(super) position: LogPosition,
@@ -123,7 +106,7 @@ impl SubscriptionState {
         record: Option<CursorRecord>,
         values: InputValues,
     ) -> Self {
-        let limits = Limits { events: options.window_events, bytes: options.window_bytes };
+        let limits = Limits::of(&options, 1);
         let position = LogPosition::restore(attachment, record.as_ref(), values.fan_out_offset);
         let record = record.unwrap_or_default();
         Self {
@@ -132,7 +115,7 @@ impl SubscriptionState {
             counters: ProgressCounters::restore(counters),
             window: Window::new(limits, record.window),
             key_queues: KeyQueues::default(),
-            ready: VecDeque::new(),
+            ready: ReadyQueues::default(),
             dead_letters: DeadLetterQueue::default(),
             parked_keys: ParkedKeys::restore(&record.parked, values.now_ms),
             position,
@@ -150,6 +133,7 @@ impl SubscriptionState {
             return;
         }
         actions.progressed |= event.is_progress();
+        self.window.limits = Limits::of(&self.options, inputs.breaker.concurrency_max());
         match event {
             SubscriptionEvent::Matched(event) => self.on_matched(event, inputs, actions),
             SubscriptionEvent::MatchedWithoutMemory { offset, summary } => {
@@ -162,15 +146,14 @@ impl SubscriptionState {
             SubscriptionEvent::PermitGranted(capabilities) => {
                 self.start_attempt(capabilities, inputs, actions)
             }
-            SubscriptionEvent::AttemptFinished { results, atomic: true } => {
-                self.finish_atomic(results, inputs)
+            SubscriptionEvent::AttemptFinished { attempt, results, atomic } => {
+                self.finish(&attempt, results, atomic, inputs);
             }
-            SubscriptionEvent::AttemptFinished { results, atomic: false } => self.finish(results, inputs),
             SubscriptionEvent::BacklogRead { events, end } => {
                 self.position.read(events, end);
                 self.admit_backlog(inputs);
             }
-            SubscriptionEvent::EventsReloaded(events) => self.on_reloaded(events),
+            SubscriptionEvent::EventsReloaded(events) => self.on_reloaded(events, inputs.now_ms),
             SubscriptionEvent::KeysScanned(keys) => self.on_keys_scanned(keys, inputs),
             SubscriptionEvent::SchemasChecked(events) => self.on_checked(events),
             SubscriptionEvent::ReadFailed(read) => self.on_read_failed(&read, inputs.now_ms),
@@ -187,8 +170,8 @@ impl SubscriptionState {
                 actions.run_worker |= !self.is_done();
             }
             SubscriptionEvent::SinkChanged => {
-                self.failures.on_sink_changed(inputs);
-                self.parked_keys.make_all_due(inputs.now_ms);
+                inputs.breaker.resume(self.failures.restored_outage.take(), inputs.now_ms);
+                self.parked_keys.make_due(inputs.now_ms, |_| true);
                 actions.run_worker |= !self.is_done();
             }
             SubscriptionEvent::SinkEnds(end) => {
@@ -209,9 +192,9 @@ impl SubscriptionState {
             SubscriptionEvent::Advanced => {
                 self.window.release(self.counters.applied());
                 if self.is_done() {
-                    // A full window uses 30 KiB, and a state machine that has recorded a failure is not freed.
+                    // A full window uses over 100 KiB, and a state machine that has recorded a failure is not freed.
                     self.window.shrink_to_fit();
-                    self.ready.shrink_to_fit();
+                    self.ready = ReadyQueues::default();
                 } else {
                     actions.run_worker |= self.mode != Mode::Detached;
                 }
@@ -237,6 +220,11 @@ impl SubscriptionState {
 
     pub(crate) fn parked_keys(&self) -> usize {
         self.parked_keys.len()
+    }
+
+    /// Returns the number of keys that are blocked by a failing event.
+    pub(crate) fn failing_keys(&self) -> usize {
+        self.parked_keys.failing()
     }
 
     pub(crate) fn counters(&self) -> Counters {
@@ -300,9 +288,7 @@ impl SubscriptionState {
 
     fn on_matched_without_memory(&mut self, offset: Offset, summary: EventSummary) {
         self.counters.add_matched(1);
-        if self.position.is_for_later_sink(offset)
-            || self.parked_keys.update(summary.key, |parked| parked.pending += 1).is_none()
-        {
+        if self.position.is_for_later_sink(offset) || !self.add_if_parked(summary.key) {
             self.position.lag_from(offset, summary.append_time);
             self.position.lacks_memory = true;
         }
@@ -314,20 +300,42 @@ impl SubscriptionState {
         if self.position.is_for_later_sink(event.offset) {
             return Err(event);
         }
-        if self.parked_keys.update(event.key, |parked| parked.pending += 1).is_some() {
+        if self.add_if_parked(event.key) {
             return Ok(());
         }
-        let has_capacity = self.window.has_capacity(event.bytes.len(), self.parked_keys.queued_or_busy());
-        if !has_capacity || !self.window.unloaded().is_empty() || self.is_held(inputs) {
+        if self.probes_from_log(inputs) {
+            return if self.window.admit_unloaded(&event) { Ok(()) } else { Err(event) };
+        }
+        if !self.window.unloaded().is_empty() || self.is_held(inputs) {
             return Err(event);
         }
-        self.admit(event);
+        while !self.window.has_capacity(event.bytes.len(), self.parked_keys.busy()) {
+            if !self.park_crowding_key(event.bytes.len(), inputs) {
+                return Err(event);
+            }
+            if self.add_if_parked(event.key) {
+                return Ok(());
+            }
+        }
+        self.admit(event, inputs.now_ms);
         Ok(())
     }
 
-    fn admit(&mut self, event: BufferedEvent) {
+    /// Counts a new event under its key and returns true, if the key is parked.
+    fn add_if_parked(&mut self, key: KeyHash) -> bool {
+        let is_suspect = self.parked_keys.update(key, |parked| {
+            parked.pending += 1;
+            parked.failures.is_suspect() && !parked.failures.is_isolated()
+        });
+        if is_suspect == Some(true) {
+            self.failures.probe_key = Some(key);
+        }
+        is_suspect.is_some()
+    }
+
+    fn admit(&mut self, event: BufferedEvent, now_ms: u64) {
         let (key, offset) = (event.key, event.offset);
-        self.window.admit(event);
+        self.window.admit(event, now_ms);
         if self.key_queues.enter(key, offset) {
             self.take_turn(offset);
         }
@@ -336,7 +344,7 @@ impl SubscriptionState {
     /// Handles an event that is now first in its key's queue. It becomes a candidate once its schema is checked.
     pub(super) fn take_turn(&mut self, offset: Offset) {
         if self.window.takes_turn(offset) {
-            self.ready.push_back(Candidate::Window(offset));
+            self.ready.first_attempts.push_back(Candidate::Window(offset));
         }
     }
 
@@ -355,7 +363,13 @@ impl SubscriptionState {
 
     /// Returns true if attempts are blocked for so long that events are not worth keeping in memory.
     pub(super) fn is_held(&self, inputs: &Inputs<'_>) -> bool {
-        (self.mode != Mode::Active || inputs.breaker.is_held(inputs.now_ms)) && !self.expires()
+        (self.mode != Mode::Active || inputs.breaker.is_paused_for_long(inputs.now_ms)) && !self.expires()
+    }
+
+    /// Returns true if the sink is down and the window holds only offsets and keys. Each probe then parks one key, so
+    /// that only that key's events are read.
+    pub(super) fn probes_from_log(&self, inputs: &Inputs<'_>) -> bool {
+        inputs.breaker.is_down() && self.can_park() && !self.expires() && !self.window.lacks_summaries()
     }
 
     /// Returns true if an unsettled event is past retention.
@@ -363,10 +377,10 @@ impl SubscriptionState {
         self.expire_below > Offset::ZERO && self.low_water().is_some_and(|oldest| oldest < self.expire_below)
     }
 
-    fn on_reloaded(&mut self, events: Vec<ReloadedEvent>) {
+    fn on_reloaded(&mut self, events: Vec<ReloadedEvent>, now_ms: u64) {
         for reloaded in self.window.reloaded(events) {
             if let Reloaded::Loaded(event) = reloaded.found {
-                self.admit(event);
+                self.admit(event, now_ms);
             } else {
                 self.counters.add_settled(Outcome::Cancelled(Reason::Unreadable), 1);
                 self.window.note_settled_outside_window();
@@ -377,8 +391,9 @@ impl SubscriptionState {
     fn on_keys_scanned(&mut self, keys: Vec<ScannedKey>, inputs: &Inputs<'_>) {
         let read_to = self.position.read_to(inputs.fan_out_offset);
         let retry_at_ms = inputs.now_ms + READ_RETRY_MS;
+        let read_ahead_bytes = self.window.limits.bytes / 2;
         for scanned in keys {
-            if let Some(lost) = self.parked_keys.scanned(scanned, read_to, retry_at_ms) {
+            if let Some(lost) = self.parked_keys.scanned(scanned, read_to, read_ahead_bytes, retry_at_ms) {
                 // The log has lost the key's remaining events. Settle them, or the key would stay parked indefinitely.
                 self.counters.add_settled(Outcome::Cancelled(Reason::Unreadable), lost);
             }
@@ -389,7 +404,7 @@ impl SubscriptionState {
         for CheckedEvent { offset, schema } in events {
             debug_assert!(!matches!(schema, SchemaCheck::Unchecked(_)));
             if self.window.set_checked(offset, schema) {
-                self.ready.push_back(Candidate::Window(offset));
+                self.ready.first_attempts.push_back(Candidate::Window(offset));
             }
         }
     }
@@ -414,7 +429,8 @@ impl SubscriptionState {
     pub(super) fn settle(&mut self, item: &AttemptItem, outcome: Outcome, now_ms: u64) {
         let BufferedEvent { offset, key, .. } = item.event;
         if item.parked {
-            if !self.parked_keys.settle(key, offset, now_ms) {
+            let dead_letter = if let Outcome::DeadLettered(reason) = outcome { Some(reason) } else { None };
+            if !self.parked_keys.settle(key, offset, dead_letter, now_ms) {
                 return;
             }
             self.window.note_settled_outside_window();

@@ -13,6 +13,7 @@ use super::{
     buffered_event::{BufferedEvent, SchemaCheck},
     event::{Reloaded, ReloadedEvent, UnloadedEvent},
 };
+use crate::DeliveryOptions;
 
 /// The maximum number of events per schema check action.
 const CHECKS_MAX: usize = 128;
@@ -23,13 +24,23 @@ pub(crate) struct Limits {
     pub(crate) bytes: usize,
 }
 
+impl Limits {
+    /// Returns the limits for a sink with this concurrency limit. A fixed window would cap a higher concurrency.
+    pub(super) fn of(options: &DeliveryOptions, concurrency_max: usize) -> Self {
+        let scale = concurrency_max.div_ceil(options.sink_concurrency);
+        let events = options.window_events.saturating_mul(scale).min(DeliveryOptions::WINDOW_EVENTS_MAX);
+        Self { events, bytes: options.window_bytes.saturating_mul(scale) }
+    }
+}
+
 #[derive(Debug)]
 struct Entry {
     event: BufferedEvent,
+    admitted_ms: u64,
     /// Whether the event is being sent or written as a dead letter.
     busy: bool,
-    /// Whether the event must be sent unbatched.
-    send_alone: bool,
+    /// The size of the largest batch that the event may join. It halves whenever its batch fails.
+    batch_events_max: usize,
     /// Whether the event is first in its key's queue and waiting for its schema check.
     awaits_check: bool,
     settled: bool,
@@ -37,8 +48,8 @@ struct Entry {
 
 #[derive(Debug)]
 pub(crate) struct Window {
-    limits: Limits,
-    /// Ascending by offset; settled entries are dropped when they reach the front.
+    pub(super) limits: Limits,
+    /// Ascending by offset; settled entries are dropped when they reach the front or become too many.
     entries: VecDeque<Entry>,
     unsettled: usize,
     busy: usize,
@@ -78,19 +89,24 @@ impl Window {
             && (self.unsettled == 0 || self.bytes + size_bytes <= self.limits.bytes)
     }
 
-    /// Returns the free capacity while `outside` events are in flight outside the window.
-    pub(super) fn free_capacity(&self, outside: usize) -> usize {
-        if !self.has_capacity(0, outside) {
-            return 0;
-        }
-        self.limits.events - (self.unsettled + self.settled_unreplicated + outside)
+    /// Returns true if unsettled events use half of the slots, or leave too few bytes for an event of this size.
+    pub(super) fn is_crowded(&self, size_bytes: usize) -> bool {
+        self.unsettled * 2 >= self.limits.events || self.bytes + size_bytes > self.limits.bytes
+    }
+
+    /// Adds an event without its bytes. Returns false if the window is full.
+    pub(super) fn admit_unloaded(&mut self, event: &BufferedEvent) -> bool {
+        let fits = self.unsettled_count() + self.settled_unreplicated < self.limits.events;
+        self.unloaded
+            .extend(fits.then(|| UnloadedEvent { offset: event.offset, summary: Some(event.summary()) }));
+        fits
     }
 
     /// Adds an event.
     ///
     /// # Panics
     /// Panics unless its offset is above those of all events in the window.
-    pub(crate) fn admit(&mut self, event: BufferedEvent) {
+    pub(crate) fn admit(&mut self, event: BufferedEvent, now_ms: u64) {
         assert!(
             self.entries.back().is_none_or(|last| last.event.offset < event.offset),
             "invariant violation: {} is admitted after {:?}",
@@ -102,8 +118,14 @@ impl Window {
         if matches!(event.schema, SchemaCheck::Unchecked(_)) {
             self.unchecked.push_back(event.offset);
         }
-        let (busy, send_alone, awaits_check, settled) = (false, false, false, false);
-        self.entries.push_back(Entry { event, busy, send_alone, awaits_check, settled });
+        self.entries.push_back(Entry {
+            event,
+            admitted_ms: now_ms,
+            busy: false,
+            batch_events_max: usize::MAX,
+            awaits_check: false,
+            settled: false,
+        });
     }
 
     pub(crate) fn get(&self, offset: Offset) -> Option<&BufferedEvent> {
@@ -144,15 +166,32 @@ impl Window {
         self.delayed.first().map(|(retry_at_ms, _)| *retry_at_ms)
     }
 
-    /// Excludes the event from future batches.
-    pub(crate) fn set_send_alone(&mut self, offset: Offset) {
+    pub(super) fn limit_batch(&mut self, offset: Offset, events_max: usize) {
         if let Some(index) = self.position(offset) {
-            self.entries[index].send_alone = true;
+            self.entries[index].batch_events_max = events_max;
         }
     }
 
-    pub(crate) fn is_sent_alone(&self, offset: Offset) -> bool {
-        self.position(offset).is_some_and(|index| self.entries[index].send_alone)
+    /// Returns the size of the largest batch that the event may join.
+    pub(super) fn batch_events_max(&self, offset: Offset) -> usize {
+        self.position(offset).map_or(usize::MAX, |index| self.entries[index].batch_events_max)
+    }
+
+    pub(super) fn admitted_ms(&self, offset: Offset) -> Option<u64> {
+        self.position(offset).map(|index| self.entries[index].admitted_ms)
+    }
+
+    /// Returns the append time of the key's first unsettled event, loaded or not.
+    pub(super) fn append_time_of(&self, key: KeyHash) -> Option<Timestamp> {
+        let unloaded = self.unloaded.iter().filter_map(|event| event.summary);
+        let mut summaries = self.unsettled().map(BufferedEvent::summary).chain(unloaded);
+        summaries.find(|summary| summary.key == key).map(|summary| summary.append_time)
+    }
+
+    /// Returns the key's events that are in flight, in order.
+    pub(super) fn in_flight(&self, key: KeyHash) -> VecDeque<BufferedEvent> {
+        let busy = self.entries.iter().filter(|entry| entry.busy && !entry.settled && entry.event.key == key);
+        busy.map(|entry| entry.event.clone()).collect()
     }
 
     /// Marks the event as first in its key's queue. Returns true if it can be attempted now. Otherwise,
@@ -190,14 +229,14 @@ impl Window {
         removed
     }
 
-    /// Removes all of the key's unsettled events, loaded or not, and returns their offsets in order.
+    /// Removes all of the key's unsettled events, loaded or not, and returns their offsets in order. All summaries must
+    /// be available, which is the case once any event has been loaded.
     pub(crate) fn take_key(&mut self, key: KeyHash) -> Vec<Offset> {
         let of_key = self.entries.iter().filter(|entry| !entry.settled && entry.event.key == key);
         let mut offsets: Vec<_> = of_key.map(|entry| entry.event.offset).collect();
         for &offset in &offsets {
             self.remove(offset);
         }
-        // One of this key's events is loaded, so all summaries are available.
         let is_of_key = |event: &mut UnloadedEvent| event.summary.is_some_and(|summary| summary.key == key);
         offsets.extend(self.unloaded.extract_if(.., is_of_key).map(|event| event.offset));
         offsets
@@ -228,9 +267,9 @@ impl Window {
         self.reloading
     }
 
-    /// Returns true if unsettled events must be reloaded before anything can be attempted.
-    pub(super) fn awaits_reload(&self) -> bool {
-        !self.unloaded.is_empty() && (self.reloading || self.unsettled == 0)
+    /// Returns true if restored events have not been read yet, so that their keys are unknown.
+    pub(super) fn lacks_summaries(&self) -> bool {
+        self.unloaded.first().is_some_and(|event| event.summary.is_none())
     }
 
     /// Returns the events to reload, unless a reload is already in progress.
@@ -337,6 +376,10 @@ impl Window {
         self.unsettled -= 1;
         while self.entries.front().is_some_and(|entry| entry.settled) {
             self.entries.pop_front();
+        }
+        // One slow event at the front must not retain the entries of all later events.
+        if self.entries.len() > 2 * self.limits.events {
+            self.entries.retain(|entry| !entry.settled);
         }
         true
     }

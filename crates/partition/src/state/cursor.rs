@@ -117,17 +117,17 @@ impl OutageReason {
     }
 }
 
-/// A key whose oldest pending event is failing.
+/// A key whose pending events have left the window, because the oldest is failing or because they were too many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParkedKey {
     pub key: KeyHash,
-    /// Offset of the failing event. All later events with this key are also pending.
+    /// Offset of the oldest pending event. All later events with this key are also pending.
     pub from: Offset,
     /// Number of delivery attempts for the event at `from`.
     pub attempts: u32,
     /// Time until the next attempt when this record was written.
     pub retry_in_ms: u64,
-    /// Number of matching events with this key in `from..read_to`, including the failing one.
+    /// Number of matching events with this key in `from..read_to`.
     pub pending: u64,
 }
 

@@ -39,7 +39,7 @@ pub struct ConnectionLimits {
 
 impl Default for ConnectionLimits {
     fn default() -> Self {
-        Self { connections_max: 1024, account_connections_max: 256 }
+        Self { connections_max: 2048, account_connections_max: 1024 }
     }
 }
 

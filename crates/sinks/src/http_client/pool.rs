@@ -40,7 +40,7 @@ use crate::{
 const IDLE_MAX: Duration = Duration::from_secs(4);
 /// How long after a burst starts its requests wait to reuse a busy connection, if connections are scarce.
 const REUSE_WAIT_MAX: Duration = Duration::from_millis(250);
-const CONNECTIONS_IDLE_MAX: usize = 256;
+const CONNECTIONS_IDLE_MAX: usize = 1024;
 /// The maximum size of a connection's read buffer. Of a response with larger headers, only the status is read.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
 

@@ -62,7 +62,7 @@ impl From<RequestError> for Outcome {
             RequestError::Timeout => retry(Failure::new(Failure::TIMEOUT, "the request timed out")),
             RequestError::UnreadableHeaders(status) => outcome(status, None, b""),
             RequestError::Lost(error) if error.is_parse() => {
-                down(Failure::new(Failure::PROTOCOL, &format!("the response is not valid HTTP: {error}")))
+                retry(Failure::new(Failure::PROTOCOL, &format!("the response is not valid HTTP: {error}")))
             }
             RequestError::Lost(error) if let Some(problem) = handshake_failure(&error) => {
                 down(Failure::new(Failure::TLS, &problem))
@@ -99,8 +99,8 @@ async fn read_to_end(body: &mut Incoming, excerpt: &mut Vec<u8>) -> BodyEnd {
 
 /// Maps an HTTP status to the outcome for all events in the request.
 ///
-/// Rejected credentials, a removed endpoint and a redirect are problems of the sink, so they do not cause any event to
-/// be dead-lettered.
+/// A redirect, 401, 403, 404 or 410 may concern the whole endpoint or only one event, so it is retried. Delivery detects
+/// an outage if other events fail too.
 fn outcome(status: StatusCode, after: Option<Duration>, excerpt: &[u8]) -> Outcome {
     if status.is_success() {
         return Outcome::Delivered { status: status.as_u16() };
@@ -125,8 +125,7 @@ fn outcome(status: StatusCode, after: Option<Duration>, excerpt: &[u8]) -> Outco
     match status.as_u16() {
         429 => Outcome::Throttled { after, why },
         503 if after.is_some() => Outcome::Throttled { after, why },
-        408 | 425 | 500.. => Outcome::Retry { after, why },
-        ..=399 | 401 | 403 | 404 | 410 => Outcome::SinkDown { after, why },
+        ..=399 | 401 | 403 | 404 | 408 | 410 | 425 | 500.. => Outcome::Retry { after, why },
         _ => Outcome::Rejected { why },
     }
 }
@@ -194,7 +193,7 @@ mod tests {
             ("delivered", vec![200, 201, 202, 204, 299]),
             ("throttled", vec![429]),
             ("retry", vec![408, 425, 500, 501, 502, 503, 504, 599, 999]),
-            ("down", vec![101, 300, 301, 302, 303, 304, 307, 308, 401, 403, 404, 410]),
+            ("retry", vec![101, 300, 301, 302, 303, 304, 307, 308, 401, 403, 404, 410]),
             ("rejected", vec![400, 402, 405, 406, 409, 411, 413, 415, 418, 421, 422, 451, 499]),
         ] {
             for status in statuses {
@@ -219,11 +218,11 @@ mod tests {
         };
         assert_eq!((why.class, why.status), (Failure::HTTP_STATUS, 502));
         assert_eq!(why.message, "502 Bad Gateway: no   [2Jupstream\u{fffd}");
-        let Outcome::SinkDown { why, .. } = outcome(StatusCode::FOUND, None, b"<html>") else {
-            panic!("a redirect must mark the sink as down")
+        let Outcome::Retry { why, .. } = outcome(StatusCode::FOUND, None, b"<html>") else {
+            panic!("a redirect must be retried")
         };
-        let Outcome::SinkDown { why: gone, .. } = outcome(StatusCode::GONE, None, b"bye") else {
-            panic!("a 410 must mark the sink as down")
+        let Outcome::Retry { why: gone, .. } = outcome(StatusCode::GONE, None, b"bye") else {
+            panic!("a 410 must be retried")
         };
         assert_eq!((gone.class, gone.status), (Failure::GONE, 410));
         assert!(gone.message.contains("correct the destination or delete"), "{}", gone.message);

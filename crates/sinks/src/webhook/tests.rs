@@ -312,7 +312,7 @@ async fn redirects_are_not_followed() {
         })
         .await;
         let outcome = attempt_one(&sink(&config(&receiver.url()))).await;
-        assert!(matches!(outcome, Outcome::SinkDown { .. }), "{status}");
+        assert!(matches!(outcome, Outcome::Retry { .. }), "{status}");
         assert_eq!((why(&outcome).class, why(&outcome).status), (Failure::REDIRECT, status));
     }
     assert!(target.requests().is_empty());
@@ -462,12 +462,12 @@ async fn raw_server(response: &'static [u8], end: End) -> (SocketAddr, RawServer
 
 #[tokio::test]
 async fn each_kind_of_failure_has_its_class() {
-    for (response, end, class, down) in [
-        (&b""[..], End::Wait, Failure::TIMEOUT, false),
-        (b"HTTP/1.1 200 OK\r\n", End::Wait, Failure::TIMEOUT, false),
-        (b"", End::Close, Failure::CONNECTION_LOST, false),
-        (b"HTTP/1.1 20", End::Close, Failure::CONNECTION_LOST, false),
-        (b"SSH-2.0-OpenSSH_9.9\r\n\r\n", End::Wait, Failure::PROTOCOL, true),
+    for (response, end, class) in [
+        (&b""[..], End::Wait, Failure::TIMEOUT),
+        (b"HTTP/1.1 200 OK\r\n", End::Wait, Failure::TIMEOUT),
+        (b"", End::Close, Failure::CONNECTION_LOST),
+        (b"HTTP/1.1 20", End::Close, Failure::CONNECTION_LOST),
+        (b"SSH-2.0-OpenSSH_9.9\r\n\r\n", End::Wait, Failure::PROTOCOL),
     ] {
         let (address, _serving) = raw_server(response, end).await;
         let config = config(&format!("http://{address}/"));
@@ -478,7 +478,7 @@ async fn each_kind_of_failure_has_its_class() {
             "{:?}",
             String::from_utf8_lossy(&response[..response.len().min(30)])
         );
-        assert_eq!(matches!(outcome, Outcome::SinkDown { .. }), down, "{class}");
+        assert!(matches!(outcome, Outcome::Retry { .. }), "{class}");
     }
 }
 

@@ -106,13 +106,13 @@ async fn sink_settings_apply_to_all_subscriptions_without_a_restart() {
     update(settings(5, None)).await;
     timeout(DEADLINE, receiver.attempts_when(|attempts| attempts.running == 5)).await.expect("five run");
     assert_eq!(receiver.attempts().running_max, 5);
-    // The node's limit of 8 holds, too.
+    // The node's limit of 8 is only the default.
     update(settings(100, None)).await;
+    timeout(DEADLINE, receiver.attempts_when(|attempts| attempts.running > 8)).await.expect("more run");
     receiver.up();
     for subscription in [&one, &other] {
         assert_eq!(world.settled(subscription, 40).await.delivered, 40);
     }
-    assert!(receiver.attempts().running_max <= 8);
 
     update(settings(8, Some(20))).await;
     let before = receiver.attempts().started;

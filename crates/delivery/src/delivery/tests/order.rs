@@ -67,7 +67,9 @@ async fn a_sink_gets_at_most_its_limit_of_concurrent_requests() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batches_keep_the_order_of_each_key_when_events_of_them_fail() {
-    let world = World::new().await;
+    let mut setup = Setup::default();
+    (setup.delivery.window_events, setup.delivery.retry.attempts_max) = (256, None);
+    let world = World::with(setup).await;
     world.create_type("order", None).await;
     // All events are there before the first attempt: a sink as fast as the producer would get them one by one.
     world.publish("order", &KEYS[..3], 0..200).await;

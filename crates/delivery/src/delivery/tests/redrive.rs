@@ -226,7 +226,7 @@ async fn twilio_profile_treats_a_404_during_a_redrive_as_a_rejection() {
     world.use_twilio_profile(&orders).await;
     let sink = world.sink("orders");
     let why = Failure::new(Failure::HTTP_STATUS, "not found").with_status(404);
-    sink.fail_key(KeyHash::of("x"), SinkOutcome::SinkDown { after: None, why });
+    sink.fail_key(KeyHash::of("x"), SinkOutcome::Retry { after: None, why });
     let before = sink.attempts().started;
     let done = world.redrive_all(&orders, 1).await;
     assert_eq!((done.withdrawn, done.stayed, sink.attempts().started - before), (0, 1, 1));

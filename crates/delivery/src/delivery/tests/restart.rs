@@ -57,7 +57,9 @@ async fn outage_is_replicated(world: &World, orders: &Subscription) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restart_in_an_outage_begins_with_one_probe() {
-    let world = World::new().await;
+    let mut setup = Setup::default();
+    setup.delivery.retry.probe_initial_ms = 60_000;
+    let world = World::with(setup).await;
     let orders = world.subscribe("orders", &["order"]).await;
     let sink = world.sink("orders");
     sink.down();
@@ -68,7 +70,7 @@ async fn restart_in_an_outage_begins_with_one_probe() {
     let world = world.crash().await;
     let before = sink.attempts().started;
     timeout(DEADLINE, sink.attempts_when(|attempts| attempts.running > 0)).await.expect("the sink is probed");
-    // The probe hangs, so nothing else is sent.
+    // Nothing else is sent until the probe succeeds or the next one is due.
     world.publish("order", &KEYS, 200..250).await;
     world.stats_when(&orders, |stats| stats.matched == 250).await;
     assert_eq!((sink.attempts().started - before, sink.attempts().running), (1, 1));

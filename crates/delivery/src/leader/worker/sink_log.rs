@@ -2,12 +2,11 @@
 
 use fanfare_activity::ErrorCode;
 use fanfare_model::PartitionId;
-use fanfare_partition::Reason;
+use fanfare_partition::{OutageReason, Reason};
 
 use super::super::LeaderContext;
 use crate::{
     attempt::OutageChange,
-    judgement::Outage,
     subscription::{Subscription, buffered_event::DeadLetterRequest},
 };
 
@@ -15,8 +14,8 @@ use crate::{
 pub(super) fn transition(
     subscription: &Subscription,
     partition: PartitionId,
-    before: Option<Outage>,
-    after: Option<Outage>,
+    before: Option<OutageReason>,
+    after: Option<OutageReason>,
 ) {
     if before == after {
         return;

@@ -11,9 +11,9 @@ use tokio::time::sleep;
 use super::super::LeaderContext;
 use crate::{
     backlog_reader::{BacklogReader, FoundEvents},
+    circuit_breaker::AttemptTicket,
     dead_letters::{DeadLetterKey, DeadLetterRecord},
     filter::{FilterHistory, PinnedEvent, check_pins},
-    judgement::AttemptTicket,
     memory_budget::ReadMemory,
     subscription::{
         Subscription,

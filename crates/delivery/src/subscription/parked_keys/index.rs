@@ -9,8 +9,10 @@ use super::key::{ParkedKeyState, Phase};
 #[derive(Default)]
 pub(super) struct KeyIndex {
     pub(super) by_from: BTreeSet<(Offset, KeyHash)>,
-    /// Waiting keys without an event in memory, by time of retry.
+    /// Waiting keys whose first event is untried and not in memory, by time of attempt.
     pub(super) unread: BTreeSet<(u64, KeyHash)>,
+    /// Waiting keys whose first event has failed and is not in memory, by time of retry.
+    pub(super) unread_retries: BTreeSet<(u64, KeyHash)>,
     /// Waiting keys with an event in memory, by time of retry.
     pub(super) buffered: BTreeSet<(u64, KeyHash)>,
     pub(super) totals: Totals,
@@ -19,10 +21,13 @@ pub(super) struct KeyIndex {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
     pub(super) scanning: usize,
-    pub(super) queued: usize,
-    /// The number of events in flight. In contrast, `scanning` and `queued` count keys.
+    /// The number of keys whose first event has not failed and is not in flight.
+    pub(super) untried: usize,
+    /// The number of keys whose first event has a failed attempt on record.
+    pub(super) failing: usize,
+    /// The number of events in flight. The other totals count keys.
     pub(super) busy: usize,
-    /// The number of waiting keys whose first event is to be dead-lettered.
+    /// The number of keys whose first event is to be dead-lettered.
     pub(super) to_dead_letter: usize,
     pub(super) pending: u64,
     pub(super) buffered_bytes: usize,
@@ -39,6 +44,7 @@ pub(super) struct KeySummary {
     followers: usize,
     buffered_bytes: Option<usize>,
     has_dead_letter_cause: bool,
+    has_failed: bool,
 }
 
 impl KeyIndex {
@@ -59,7 +65,11 @@ impl KeyIndex {
     }
 
     fn waiting(&mut self, summary: &KeySummary) -> &mut BTreeSet<(u64, KeyHash)> {
-        if summary.buffered_bytes.is_some() { &mut self.buffered } else { &mut self.unread }
+        match summary.buffered_bytes {
+            Some(_) => &mut self.buffered,
+            None if summary.has_failed => &mut self.unread_retries,
+            None => &mut self.unread,
+        }
     }
 }
 
@@ -75,6 +85,7 @@ impl KeySummary {
             followers: parked.followers,
             buffered_bytes: (!parked.buffer.is_empty()).then_some(bytes),
             has_dead_letter_cause: parked.dead_letter_cause.is_some(),
+            has_failed: parked.failures.has_failed(),
         }
     }
 }
@@ -84,9 +95,12 @@ impl Totals {
         let phase = summary.phase;
         Self {
             scanning: usize::from(phase == Phase::Scanning),
-            queued: usize::from(phase == Phase::Queued),
+            untried: usize::from(
+                phase != Phase::Busy && !summary.has_failed && !summary.has_dead_letter_cause,
+            ),
+            failing: usize::from(summary.attempts > 0),
             busy: if phase == Phase::Busy { 1 + summary.followers } else { 0 },
-            to_dead_letter: usize::from(phase == Phase::Waiting && summary.has_dead_letter_cause),
+            to_dead_letter: usize::from(summary.has_dead_letter_cause),
             pending: summary.pending,
             buffered_bytes: summary.buffered_bytes.unwrap_or(0),
         }
@@ -95,7 +109,8 @@ impl Totals {
     fn add(&mut self, summary: &KeySummary) {
         let more = Self::of(summary);
         self.scanning += more.scanning;
-        self.queued += more.queued;
+        self.untried += more.untried;
+        self.failing += more.failing;
         self.busy += more.busy;
         self.to_dead_letter += more.to_dead_letter;
         self.pending += more.pending;
@@ -105,7 +120,8 @@ impl Totals {
     fn subtract(&mut self, summary: &KeySummary) {
         let less = Self::of(summary);
         self.scanning -= less.scanning;
-        self.queued -= less.queued;
+        self.untried -= less.untried;
+        self.failing -= less.failing;
         self.busy -= less.busy;
         self.to_dead_letter -= less.to_dead_letter;
         self.pending -= less.pending;

@@ -7,8 +7,15 @@ fn record(key: u64, from: u64, retry_in_ms: u64) -> ParkedKey {
     ParkedKey { key: KeyHash(key), from: Offset(from), attempts: 1, retry_in_ms, pending: 1 }
 }
 
-fn permissions(now_ms: u64, attempts: usize) -> Permissions {
-    Permissions { now_ms, read_retry_at_ms: 0, expire_below: Offset::ZERO, attempts, buffered_bytes_max: 1 }
+fn permissions(now_ms: u64, retries: usize) -> Permissions {
+    Permissions {
+        now_ms,
+        read_retry_at_ms: 0,
+        expire_below: Offset::ZERO,
+        first_attempts: 0,
+        retries,
+        buffered_bytes_max: 1,
+    }
 }
 
 fn scanned(scan: &KeyScan) -> ScannedKey {
@@ -34,7 +41,7 @@ fn one_sweep_at_a_time_begins_with_the_key_that_waits_longest() {
     assert_eq!(from, [(20, true), (30, true), (10, true)]);
     assert!(parked_keys.take_due(&permissions(10, 5)).sweep.is_empty(), "a sweep is running");
     for scan in &due.sweep {
-        assert_eq!(parked_keys.scanned(scanned(scan), Offset(40), 0), None);
+        assert_eq!(parked_keys.scanned(scanned(scan), Offset(40), 1, 0), None);
     }
     let due = parked_keys.take_due(&permissions(10, 2));
     assert_eq!(due.candidates, [KeyHash(2), KeyHash(3)], "in queue order, up to the capacity");
@@ -46,9 +53,9 @@ fn a_key_that_could_not_be_read_waits_and_a_lost_one_is_released() {
     let mut parked_keys = ParkedKeys::restore(&[record(1, 10, 0), record(2, 20, 0)], 0);
     let sweep = parked_keys.take_due(&permissions(10, 5)).sweep;
     let failed = ScannedKey { failed: true, events: vec![], ..scanned(&sweep[0]) };
-    assert_eq!(parked_keys.scanned(failed, Offset(40), 1_010), None);
+    assert_eq!(parked_keys.scanned(failed, Offset(40), 1, 1_010), None);
     let lost = ScannedKey { events: vec![], scanned_to: Offset(40), ..scanned(&sweep[1]) };
-    assert_eq!(parked_keys.scanned(lost, Offset(40), 1_010), Some(1));
+    assert_eq!(parked_keys.scanned(lost, Offset(40), 1, 1_010), Some(1));
     assert_eq!(parked_keys.deadline(10), Some(1_010));
     assert_eq!(parked_keys.propose(10), ParkedChanges { parked: vec![], released: vec![KeyHash(2)] });
 }
@@ -82,7 +89,7 @@ proptest! {
         for (step, offset) in steps.into_iter().zip(1_u64..) {
             match step {
                 Step::Park(key) if parked_keys.get(KeyHash(key)).is_none() => {
-                    parked_keys.insert(&event(offset, key), 1);
+                    parked_keys.insert(KeyHash(key), Offset(offset), 1);
                 }
                 Step::Park(_) => {}
                 Step::Match(key) => {
@@ -90,7 +97,7 @@ proptest! {
                 }
                 Step::Settle(key) => {
                     let from = parked_keys.get(KeyHash(key)).map(|parked| parked.from);
-                    let settled = from.is_some_and(|from| parked_keys.settle(KeyHash(key), from, 0));
+                    let settled = from.is_some_and(|from| parked_keys.settle(KeyHash(key), from, None, 0));
                     prop_assert_eq!(settled, from.is_some());
                 }
                 Step::Fail(key) => {

@@ -5,6 +5,8 @@ mod dead_letters;
 mod endings;
 mod outage_matrix;
 mod properties;
+mod scheduling;
+mod simulator;
 mod sinks;
 mod world;
 
@@ -25,7 +27,10 @@ use super::{
 };
 use crate::{
     RetryPolicy,
-    judgement::{CircuitBreaker, Outage},
+    circuit_breaker::{
+        Allowed, AttemptKind, StartedAttempt,
+        tests::{MINUTE_MS, POLICY, refused, status, throttled},
+    },
 };
 
 const WINDOW: usize = 6;
@@ -43,6 +48,7 @@ pub(crate) fn options() -> Arc<DeliveryOptions> {
         max_ms: 50,
         factor: 2.0,
         attempts_max: Some(3),
+        poison_after_ms: None,
         rejections_min: 3,
         rejected_for_min_ms: 100,
         probe_initial_ms: 10,
@@ -52,7 +58,7 @@ pub(crate) fn options() -> Arc<DeliveryOptions> {
         window_events: WINDOW,
         window_bytes: 1 << 20,
         advance_interval_ms: 50,
-        sink_concurrency: 4,
+        sink_concurrency: 64,
         retry,
         parked_keys_max: 2,
         memory_bytes: 1 << 30,

@@ -20,8 +20,8 @@ fn window(events: usize, bytes: usize) -> Window {
 #[test]
 fn settled_events_occupy_the_window_until_they_are_released() {
     let mut window = window(2, 1_000);
-    window.admit(event(1, 1, 10));
-    window.admit(event(2, 2, 10));
+    window.admit(event(1, 1, 10), 0);
+    window.admit(event(2, 2, 10), 0);
     assert!(!window.has_capacity(10, 0));
     assert!(window.settle(Offset(1)));
     assert!(!window.has_capacity(10, 0), "the event may still be sent twice");
@@ -34,7 +34,7 @@ fn settled_events_occupy_the_window_until_they_are_released() {
 fn single_event_may_exceed_the_byte_limit() {
     let mut window = window(10, 100);
     assert!(window.has_capacity(5_000, 0));
-    window.admit(event(1, 1, 5_000));
+    window.admit(event(1, 1, 5_000), 0);
     assert!(!window.has_capacity(1, 0));
     assert!(window.settle(Offset(1)));
     assert!(window.has_capacity(100, 0), "bytes are free as soon as an event is settled");
@@ -44,7 +44,7 @@ fn single_event_may_exceed_the_byte_limit() {
 fn an_event_is_settled_once_and_an_unknown_one_never() {
     let mut window = window(10, 100);
     for offset in [3, 5, 9] {
-        window.admit(event(offset, offset, 1));
+        window.admit(event(offset, offset, 1), 0);
     }
     assert!(window.settle(Offset(5)));
     for offset in [0, 4, 5, 10] {
@@ -81,7 +81,7 @@ proptest! {
                     next += gap;
                     prop_assert_eq!(window.has_capacity(1, 0), model.len() + settled < 8);
                     if window.has_capacity(1, 0) {
-                        window.admit(event(next, key, 1));
+                        window.admit(event(next, key, 1), 0);
                         model.push((next, key));
                     }
                 }

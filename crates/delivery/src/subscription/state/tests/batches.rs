@@ -76,18 +76,20 @@ pub(super) fn finish(
             world.delivered_since_crash.insert(item.event.offset.0);
         }
     }
-    world.on(SubscriptionEvent::AttemptFinished { results, atomic });
-    world.breaker.end_attempt(world.probe);
+    world.finish(results, atomic);
 }
 
-/// The next attempt of a held event, after its backoff.
-pub(super) fn rejected_again(world: &mut World) -> Vec<AttemptItem> {
-    world.now_ms += 100;
+/// Rejects the next two attempts of a held event, each after its backoff.
+pub(super) fn reject_twice(world: &mut World) {
     for _ in 0..2 {
-        world.begin_actions();
-        end_reads(world);
+        world.now_ms += 100;
+        for _ in 0..2 {
+            world.begin_actions();
+            end_reads(world);
+        }
+        let items = world.attempt(SINGLE);
+        finish(world, items, [rejected()], false);
     }
-    world.attempt(SINGLE)
 }
 
 /// Completes the running reads successfully.
@@ -115,12 +117,10 @@ fn rejected_event_is_a_dead_letter_when_it_is_rejected_again_after_a_delivery_on
     let items = world.attempt(SINGLE);
     assert_eq!(offsets(&items), [2]);
     finish(&mut world, items, [SinkOutcome::OK], false);
-    let items = rejected_again(&mut world);
-    assert_eq!(offsets(&items), [0]);
-    finish(&mut world, items, [rejected()], false);
+    reject_twice(&mut world);
     let requests = dead_letters(&mut world);
     let reasons: Vec<_> = requests.iter().map(|request| (request.reason, request.attempts)).collect();
-    assert_eq!(reasons, [(Reason::Rejected, 2)]);
+    assert_eq!(reasons, [(Reason::Rejected, 3)]);
     dead_letters_fail(&mut world, requests);
     let world = check_all_settled(world);
     assert_eq!((world.dead_lettered, world.delivered), (BTreeSet::from([0]), vec![2, 1]));
@@ -167,10 +167,10 @@ fn oversized_event_is_dead_lettered_without_an_attempt() {
 #[test]
 fn unsendable_event_starts_no_probe() {
     let mut world = handed_over(&[1]);
-    world.breaker.trip(0, |_| 0);
+    world.open_breaker();
     let small = Capabilities { event_bytes_max: 4, ..BATCH };
     assert!(world.attempt(small).is_empty());
-    assert_eq!(world.breaker.allowed(0), crate::judgement::Allowed::OneProbe);
+    assert_eq!(world.breaker.allowed(AttemptKind::First, world.now_ms), Allowed::OneProbe);
 }
 
 #[test]
@@ -200,20 +200,20 @@ fn only_the_event_at_fault_of_a_rejected_atomic_batch_becomes_a_dead_letter() {
         let outcomes = vec![outcome; items.len()];
         finish(&mut world, items, outcomes, true);
     }
-    assert_eq!(sent, [vec![0, 1, 2, 3], vec![0], vec![1], vec![3], vec![4, 5], vec![1], vec![2]]);
+    assert_eq!(sent[..3], [vec![0, 1, 2, 3], vec![0, 1], vec![0]]);
     assert_eq!(world.dead_lettered, BTreeSet::from([at_fault]));
     assert_eq!(world.settled.len(), 6);
 }
 
 #[test]
-fn failed_atomic_batch_parks_no_key_before_each_event_was_tried_alone() {
+fn failed_atomic_batch_is_halved_and_parks_no_key() {
     let capabilities = Capabilities { atomic_batch: true, ..BATCH };
     let mut world = handed_over(&[1, 2, 3]);
     let items = world.attempt(capabilities);
     finish(&mut world, items, [retry(), retry(), retry()], true);
     assert_eq!((world.machine.parked_keys(), world.breaker.is_down()), (0, false));
-    assert_eq!(offsets(&world.attempt(capabilities)), [0]);
-    assert_eq!(offsets(&world.attempt(capabilities)), [1]);
+    assert_eq!(offsets(&world.attempt(capabilities)), [0, 1]);
+    assert_eq!(offsets(&world.attempt(capabilities)), [2]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use fanfare_partition::ParkedKey;
 
 use super::{
-    batches::{dead_letters, end_reads, finish, handed_over, rejected, rejected_again, retry},
+    batches::{dead_letters, end_reads, finish, handed_over, reject_twice, rejected, retry},
     *,
 };
 
@@ -43,8 +43,7 @@ fn event_over_quota_is_held_with_its_key_until_there_is_room() {
     let items = world.attempt(SINGLE);
     assert_eq!(items[0].event.offset, Offset(2), "only the key of the held event waits");
     finish(&mut world, items, [SinkOutcome::OK], false);
-    let items = rejected_again(&mut world);
-    finish(&mut world, items, [rejected()], false);
+    reject_twice(&mut world);
     fail_dead_letter(&mut world, DeadLetterFailure::OverQuota);
     for _ in 0..3 {
         wait(&mut world);

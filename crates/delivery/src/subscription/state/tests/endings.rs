@@ -61,7 +61,7 @@ fn event_that_may_be_attempted_again_is_not_in_flight() {
     world.end(read, WorkResult::Success);
     world.begin_actions();
     assert_eq!(
-        (world.machine.busy(), world.machine.parked_keys.queued_or_busy()),
+        (world.machine.busy(), world.machine.ready.retries.len()),
         (0, 1),
         "shutdown does not wait for it"
     );

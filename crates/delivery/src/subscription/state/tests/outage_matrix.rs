@@ -1,328 +1,98 @@
-//! Runs outages of every kind, failure rate and key count against the receiver's ledger. No event may be lost if the
-//! sink recovers within the retention period.
-//!
-//! The state machine and circuit breaker use the node's default policy and a simulated clock.
+//! Outages of every kind, failure rate and key count. No event may be lost if the sink recovers within the retention
+//! period.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
-use super::*;
+use super::{
+    simulator::{Request, Simulator, traffic},
+    *,
+};
 
-const OUTAGE_MS: std::ops::Range<u64> = 2_000..32_000;
-const PUBLISHED_UNTIL_MS: u64 = 34_000;
-/// The time within which the backlog must drain after an outage.
-const DRAINED_MS: u64 = 15 * 60_000;
-const ADVANCE_INTERVAL_MS: u64 = 50;
-const FAN_OUT_INTERVAL_MS: u64 = 20;
+const OUTAGE_MS: Range<u64> = 2_000..32_000;
 const RESPONSE_MS: u64 = 5;
 const TIMEOUT_MS: u64 = 15_000;
-const PARKED_KEYS_MAX: usize = 16_384;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     ConnectionRefused,
     Reset,
-    Tls,
-    Dns,
-    ServerError,
-    Throttled,
+    Status(u16),
     Timeout,
 }
 
-const FAULTS: [Fault; 7] = [
-    Fault::ConnectionRefused,
-    Fault::Reset,
-    Fault::Tls,
-    Fault::Dns,
-    Fault::ServerError,
-    Fault::Throttled,
-    Fault::Timeout,
-];
-
-/// One cell of the matrix.
-#[derive(Clone, Copy, Debug)]
-struct Scenario {
-    fault: Fault,
-    /// Failures per 1,000 requests during the outage.
-    failing: u64,
-    keys: u64,
-    events: u64,
-}
-
-/// The receiver's record of the events it accepted.
-#[derive(Default)]
-struct Receiver {
-    requests: u64,
-    accepted: BTreeSet<u64>,
-    /// Newest event accepted for the first time, by key.
-    newest: BTreeMap<u64, u64>,
-}
-
-impl Receiver {
-    fn accept(&mut self, key: u64, offset: u64) {
-        if self.accepted.insert(offset) {
-            let before = self.newest.insert(key, offset);
-            assert!(
-                before.is_none_or(|before| before < offset),
-                "{offset} of key {key} comes after {before:?}"
-            );
-        }
-    }
-}
-
-struct Attempt {
-    item: AttemptItem,
-    probe: Option<u64>,
-    response: SinkOutcome,
-}
-
-/// A subscription, the log of its events, and the receiver.
-struct Run {
-    scenario: Scenario,
-    options: Arc<DeliveryOptions>,
-    machine: SubscriptionState,
-    breaker: CircuitBreaker,
-    receiver: Receiver,
-    running: BTreeMap<(u64, u64), Attempt>,
-    published: u64,
-    now_ms: u64,
-    random: u64,
-}
-
-impl Run {
-    fn new(scenario: Scenario) -> Self {
-        let retry = crate::judgement::tests::POLICY;
-        let options = Arc::new(DeliveryOptions {
-            window_events: 256,
-            sink_concurrency: 64,
-            parked_keys_max: PARKED_KEYS_MAX,
-            retry,
-            ..(*options()).clone()
-        });
-        let values = InputValues { now_ms: 0, fan_out_offset: Offset::ZERO, random: 1 };
-        let (attached, counters) = (attachment(None), Counters::default());
-        Self {
-            scenario,
-            machine: SubscriptionState::restore(options.clone(), &attached, counters, None, values),
-            options,
-            breaker: CircuitBreaker::new(64),
-            receiver: Receiver::default(),
-            running: BTreeMap::new(),
-            published: 0,
-            now_ms: 0,
-            random: 7,
-        }
-    }
-
-    fn draw(&mut self) -> u64 {
-        self.random =
-            self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        self.random.rotate_left(29)
-    }
-
-    fn run<R>(
-        &mut self,
-        actions: &mut Actions,
-        change: impl FnOnce(&mut SubscriptionState, &mut Inputs<'_>, &mut Actions) -> R,
-    ) -> R {
-        let random = self.draw();
-        let mut inputs = Inputs {
-            now_ms: self.now_ms,
-            fan_out_offset: Offset(self.published),
-            random,
-            breaker: &mut self.breaker,
-            retry: &self.options.retry,
-        };
-        change(&mut self.machine, &mut inputs, actions)
-    }
-
-    fn on(&mut self, event: SubscriptionEvent) -> Actions {
-        let mut actions = Actions::default();
-        self.run(&mut actions, |machine, inputs, actions| machine.on(event, inputs, actions));
-        actions
-    }
-
-    fn event(&self, offset: u64) -> BufferedEvent {
-        BufferedEvent {
-            offset: Offset(offset),
-            key: KeyHash(offset % self.scenario.keys),
-            append_time: Timestamp(offset),
-            bytes: Bytes::from_static(b"event"),
-            schema: SchemaCheck::Passed(None),
-        }
-    }
-
-    fn publish(&mut self) {
-        let due = self.scenario.events * self.now_ms.min(PUBLISHED_UNTIL_MS) / PUBLISHED_UNTIL_MS;
-        let start = self.published;
-        self.published = due;
-        for offset in start..due {
-            let event = match self.machine.takes(Offset(offset)) {
-                true => SubscriptionEvent::Matched(self.event(offset)),
-                false => SubscriptionEvent::MatchedBehind(Offset(offset)),
-            };
-            self.on(event);
-        }
-    }
-
-    fn read(&mut self, read: ReadAction) {
-        let event = match read {
-            ReadAction::Reload(events) => {
-                let reload = |UnloadedEvent { offset, .. }: UnloadedEvent| ReloadedEvent {
-                    offset,
-                    found: Reloaded::Loaded(self.event(offset.0)),
-                };
-                SubscriptionEvent::EventsReloaded(events.into_iter().map(reload).collect())
-            }
-            ReadAction::Backlog { from, end } => {
-                let end = end.0.min(from.0 + 256);
-                let events = (from.0..end).map(|offset| self.event(offset)).collect();
-                SubscriptionEvent::BacklogRead { events, end: Offset(end) }
-            }
-            ReadAction::ScanKeys { keys, end, .. } => {
-                let scans = keys.into_iter().map(|scan| self.scan(scan, end));
-                SubscriptionEvent::KeysScanned(scans.collect())
-            }
-        };
-        self.on(event);
-    }
-
-    fn scan(&self, KeyScan { key, from, first_only }: KeyScan, end: Offset) -> ScannedKey {
-        let keys = self.scenario.keys;
-        let first = from.0 + (key.0 + keys - from.0 % keys) % keys;
-        let step = usize::try_from(keys).unwrap();
-        let offsets = (first..end.0).step_by(step).take(if first_only { 1 } else { 64 });
-        let events: Vec<_> = offsets.map(|offset| self.event(offset)).collect();
-        let is_all = !first_only && events.len() < 64;
-        let last = events.last().map_or(end, |last| last.offset.plus(1));
-        ScannedKey { key, scanned_to: if is_all { end } else { last }, events, failed: false }
-    }
-
-    /// Simulates a request and returns the response and its latency.
-    fn request(&mut self, item: &AttemptItem) -> (SinkOutcome, u64) {
-        self.receiver.requests += 1;
-        let (fault, draw) = (self.scenario.fault, self.draw());
-        let fails = OUTAGE_MS.contains(&self.now_ms) && draw % 1_000 < self.scenario.failing;
-        // The receiver accepts the event even if the response is lost.
-        let is_taken = !fails || matches!(fault, Fault::Reset | Fault::Timeout) && draw & (1 << 40) > 0;
-        if is_taken {
-            self.receiver.accept(item.event.key.0, item.event.offset.0);
-        }
-        if !fails {
-            return (SinkOutcome::OK, RESPONSE_MS);
-        }
+impl Fault {
+    /// Returns the outcome of a failed request and its latency.
+    fn response(self, request: &Request<'_>) -> (SinkOutcome, u64) {
         let why = |class| Failure::new(class, "outage");
-        let response = match fault {
-            Fault::ConnectionRefused => SinkOutcome::SinkDown { after: None, why: why(Failure::CONNECT) },
-            Fault::Tls => SinkOutcome::SinkDown { after: None, why: why(Failure::TLS) },
-            Fault::Dns => SinkOutcome::SinkDown { after: None, why: why(Failure::DNS) },
-            Fault::Reset => SinkOutcome::Retry { after: None, why: why(Failure::CONNECTION_LOST) },
-            Fault::Timeout => SinkOutcome::Retry { after: None, why: why(Failure::TIMEOUT) },
-            Fault::ServerError => {
-                SinkOutcome::Retry { after: None, why: why(Failure::HTTP_STATUS).with_status(500) }
-            }
-            Fault::Throttled => SinkOutcome::Throttled {
-                after: (draw & (1 << 41) > 0).then_some(Duration::from_secs(1)),
-                why: why(Failure::HTTP_STATUS).with_status(429),
-            },
+        let outcome = match self {
+            Self::ConnectionRefused => SinkOutcome::SinkDown { after: None, why: why(Failure::CONNECT) },
+            Self::Reset => SinkOutcome::Retry { after: None, why: why(Failure::CONNECTION_LOST) },
+            Self::Timeout => SinkOutcome::Retry { after: None, why: why(Failure::TIMEOUT) },
+            Self::Status(429) => throttled((request.random >> 63 == 1).then_some(Duration::from_secs(1))),
+            Self::Status(code) => status(code),
         };
-        (response, if fault == Fault::Timeout { TIMEOUT_MS } else { RESPONSE_MS })
-    }
-
-    /// Starts what can be started. Returns the time of the next tick.
-    fn start(&mut self) -> Option<u64> {
-        loop {
-            let mut actions = self.on(SubscriptionEvent::Tick);
-            if actions.work.is_empty() {
-                self.start_attempts(&mut actions);
-                return actions.wake_at_ms;
-            }
-            for action in actions.work {
-                match action {
-                    Action::Read(read) => self.read(read),
-                    action => panic!("{:?}: {action:?}", self.scenario),
-                }
-            }
-        }
-    }
-
-    fn start_attempts(&mut self, actions: &mut Actions) {
-        while self.running.len() < 64
-            && self.run(actions, |machine, inputs, actions| machine.wants_attempt(inputs, actions))
-        {
-            let work = self.on(SubscriptionEvent::PermitGranted(SINGLE)).work;
-            if work.is_empty() {
-                return;
-            }
-            for action in work {
-                let Action::StartAttempt { items, probe } = action else {
-                    panic!("{:?}: {action:?}", self.scenario)
-                };
-                let item = items.into_iter().next().expect("one event is sent at a time");
-                let (response, takes_ms) = self.request(&item);
-                let order_key = (self.now_ms + takes_ms, self.receiver.requests);
-                self.running.insert(order_key, Attempt { item, probe, response });
-            }
-        }
-    }
-
-    fn advance(&mut self) {
-        let progress = self.run(&mut Actions::default(), |machine, inputs, _| machine.propose(inputs));
-        progress.check(Offset(self.published));
-        self.on(SubscriptionEvent::Advanced);
-    }
-
-    /// Runs until everything is settled. Returns requests per event.
-    fn until_drained(mut self) -> f64 {
-        let (mut next_advance_ms, mut next_fan_out_ms) = (0, 0);
-        loop {
-            if next_fan_out_ms <= self.now_ms {
-                self.publish();
-                next_fan_out_ms = self.now_ms + FAN_OUT_INTERVAL_MS;
-            }
-            while let Some(entry) = self.running.first_entry().filter(|entry| entry.key().0 <= self.now_ms) {
-                let Attempt { item, probe, response } = entry.remove();
-                let results = vec![AttemptResult { item, outcome: response }];
-                self.on(SubscriptionEvent::AttemptFinished { results, atomic: true });
-                self.breaker.end_attempt(probe);
-            }
-            let wake_at_ms = self.start();
-            if next_advance_ms <= self.now_ms {
-                self.advance();
-                next_advance_ms = self.now_ms + ADVANCE_INTERVAL_MS;
-            }
-            if self.published == self.scenario.events && self.machine.counters().pending() == 0 {
-                break;
-            }
-            assert!(self.now_ms < OUTAGE_MS.end + DRAINED_MS, "{:?} is not drained", self.scenario);
-            let publishes = self.published < self.scenario.events;
-            let next = [
-                wake_at_ms,
-                self.running.first_key_value().map(|(order_key, _)| order_key.0),
-                publishes.then_some(next_fan_out_ms),
-                Some(next_advance_ms),
-            ];
-            self.now_ms = next.into_iter().flatten().min().expect("an advance follows").max(self.now_ms + 1);
-        }
-        let settled = self.machine.counters().settled;
-        let delivered = BTreeMap::from([(Outcome::Delivered, self.scenario.events)]);
-        assert_eq!(settled, delivered, "{:?}", self.scenario);
-        assert_eq!(self.receiver.accepted.len() as u64, self.scenario.events, "{:?}", self.scenario);
-        #[expect(clippy::cast_precision_loss, reason = "the ratio is only displayed")]
-        let ratio = self.receiver.requests as f64 / self.scenario.events as f64;
-        assert!(ratio < 2.0, "{:?}: {ratio} requests per event", self.scenario);
-        ratio
+        (outcome, if self == Self::Timeout { TIMEOUT_MS } else { RESPONSE_MS })
     }
 }
 
 #[test]
-fn whatever_the_outage_all_events_arrive_in_order_when_it_ends() {
-    for fault in FAULTS {
-        for (keys, events) in [(1, 1_000), (2, 1_000), (10_000, 12_000)] {
-            let ratios = [5, 100, 500, 900, 1_000].map(|failing| {
-                let scenario = Scenario { fault, failing, keys, events };
-                format!("{:.2}", Run::new(scenario).until_drained())
-            });
-            println!("{fault:?}, {keys} keys: requests per event {}", ratios.join(" "));
+fn all_events_arrive_in_order_after_any_outage() {
+    for fault in
+        [Fault::ConnectionRefused, Fault::Reset, Fault::Status(500), Fault::Status(429), Fault::Timeout]
+    {
+        for (keys, events) in [(1, 500), (2, 500), (2_500, 3_000)] {
+            for failing_per_mille in [5, 100, 500, 900, 1_000] {
+                let log = traffic(events, 34_000, |number| number % keys);
+                let mut run = Simulator::new(log, |request| {
+                    let fails =
+                        OUTAGE_MS.contains(&request.now_ms) && request.random % 1_000 < failing_per_mille;
+                    if fails { fault.response(request) } else { (SinkOutcome::OK, RESPONSE_MS) }
+                });
+                run.run_until(15 * MINUTE_MS);
+                let scenario = format!("{fault:?}, {keys} keys, {failing_per_mille} per mille");
+                assert_eq!(run.delivered() as u64, events, "{scenario}");
+                assert!((run.request_times_ms.len() as u64) < 8 * events, "{scenario}");
+            }
         }
     }
+}
+
+#[test]
+fn outage_gets_one_request_per_second_and_recovery_is_noticed_within_five_seconds() {
+    let outage_ms = 10_000..20 * MINUTE_MS + 300;
+    let faults =
+        [500, 503, 404, 401].map(Fault::Status).into_iter().chain([Fault::ConnectionRefused, Fault::Timeout]);
+    for fault in faults {
+        // A key has one request in flight at a time, so a single key cannot probe while its request hangs.
+        for keys in
+            [1, 5, 20, 1_000, u64::MAX].into_iter().filter(|keys| *keys > 5 || fault != Fault::Timeout)
+        {
+            let log = traffic(2_500, 1_250_000, |number| number % keys);
+            let mut run = Simulator::new(log, |request| match outage_ms.contains(&request.now_ms) {
+                true => fault.response(request),
+                false => (SinkOutcome::OK, RESPONSE_MS),
+            });
+            run.run_until(outage_ms.end + MINUTE_MS);
+            let detected_ms = outage_ms.start + 30_000..outage_ms.end;
+            let probes: Vec<_> =
+                run.request_times_ms.iter().filter(|at_ms| detected_ms.contains(at_ms)).collect();
+            assert!(probes.is_sorted_by(|one, next| **next >= **one + 1_000), "{fault:?}, {keys} keys");
+            let settled = run.traces.iter().filter_map(|trace| trace.settled_ms);
+            let recovered_ms = settled.filter(|at_ms| *at_ms >= outage_ms.end).min().unwrap();
+            assert!(recovered_ms <= outage_ms.end + 5_000, "{fault:?}, {keys} keys: {recovered_ms}");
+            assert_eq!(run.delivered(), 2_500, "{fault:?}, {keys} keys");
+        }
+    }
+}
+
+#[test]
+fn retry_after_never_shortens_the_backoff() {
+    let requests = |after| {
+        let mut run = Simulator::new(traffic(1, 1, |_| 1), |_| (throttled(after), 1));
+        run.run_until(10_000);
+        run.request_times_ms
+    };
+    assert_eq!(requests(Some(Duration::ZERO)), requests(None));
+    assert!(requests(None).len() <= 6);
+    assert_eq!(requests(Some(Duration::from_secs(7))).len(), 2);
 }

@@ -10,7 +10,7 @@ enum Behavior {
     Accepts,
     Fails,
     Rejects,
-    /// The destination is unavailable for this key.
+    /// The connection fails whenever this key is sent.
     Down,
 }
 
@@ -99,19 +99,19 @@ proptest! {
 #[test]
 fn permanently_failing_event_does_not_block_a_healthy_sink() {
     // The bad event is the first to meet an outage of all keys.
-    let behaviors = [Behavior::Down, Behavior::Accepts, Behavior::Accepts, Behavior::Accepts];
+    let behaviors = [Behavior::Fails, Behavior::Accepts, Behavior::Accepts, Behavior::Accepts];
     let mut world = World::with_unlimited_attempts((0..400).map(|event| event % 4).collect(), 4);
-    world.breaker.trip(0, |_| 0);
+    world.open_breaker();
     let requests = world.serve(&behaviors, 2_000, |world| world.delivered.len() == 300);
     assert!(requests < 450, "{requests} requests for 300 events");
 }
 
 #[test]
 fn sink_that_rejects_everything_loses_nothing() {
-    let mut world = World::with_unlimited_attempts((0..60).map(|event| event % 5).collect(), 5);
-    let rejects = [Behavior::Rejects; 5];
+    let mut world = World::with_unlimited_attempts((0..60).map(|event| event % 30).collect(), 30);
+    let rejects = [Behavior::Rejects; 30];
     world.serve(&rejects, 1_001, |world| world.now_ms >= 20_000);
-    assert_eq!((world.settled.len(), world.breaker.outage()), (0, Some(Outage::RejectsEverything)));
+    assert_eq!((world.settled.len(), world.breaker.outage()), (0, Some(OutageReason::RejectsEverything)));
     world.heal();
     assert_eq!((world.delivered.len(), world.dead_lettered.len()), (60, 0));
 }
@@ -120,37 +120,29 @@ fn sink_that_rejects_everything_loses_nothing() {
 fn throttled_batch_stays_a_batch_and_counts_no_attempt() {
     let capabilities = Capabilities { batch_events_max: 4, atomic_batch: true, ..SINGLE };
     let mut world = batches::handed_over(&[1, 2, 2, 3]);
-    let why = Failure { class: "test", status: 429, message: String::new(), response_body: None };
-    for round in 0..5 {
-        let items = world.attempt(capabilities);
-        assert_eq!(items.len(), 4, "round {round}");
-        let after = Some(std::time::Duration::from_secs(1));
-        let throttled = vec![SinkOutcome::Throttled { after, why: why.clone() }; 4];
-        batches::finish(&mut world, items, throttled, true);
-        assert_eq!(world.tick().wake_at_ms, Some(world.now_ms + 1_000));
-        assert!(world.attempt(capabilities).is_empty(), "nothing is sent before the sink's retry time");
-        world.now_ms += 1_000;
-        // A probe is one event.
-        let probe = world.attempt(capabilities);
-        assert_eq!(probe.len(), 1);
-        batches::finish(&mut world, probe, [SinkOutcome::Throttled { after, why: why.clone() }], true);
-        world.now_ms += 1_000;
-        world.breaker = CircuitBreaker::new(64);
-    }
-    assert_eq!(world.machine.parked_keys(), 0);
+    let items = world.attempt(capabilities);
+    let after = Some(std::time::Duration::from_secs(1));
+    batches::finish(&mut world, items, vec![throttled(after); 4], true);
+    assert_eq!(world.tick().wake_at_ms, Some(1_000));
+    assert!(world.attempt(capabilities).is_empty(), "nothing is sent before the sink's retry time");
+    world.now_ms = 1_000;
+    let probe = world.attempt(capabilities);
+    assert_eq!(probe.len(), 1);
+    batches::finish(&mut world, probe, [SinkOutcome::OK], true);
+    assert_eq!((world.attempt(capabilities).len(), world.machine.parked_keys()), (3, 0));
 }
 
 #[test]
 fn withheld_batch_is_retried_without_counting_an_attempt() {
     let capabilities = Capabilities { batch_events_max: 4, atomic_batch: true, ..SINGLE };
     let mut world = batches::handed_over(&[1, 2, 2, 3]);
-    world.breaker.trip(0, |_| 0);
+    world.open_breaker();
     for (round, events) in [1, 1, 3].into_iter().enumerate() {
         let items = world.attempt(capabilities);
         assert_eq!(items.len(), events, "round {round}");
         let outcome = if round == 1 { SinkOutcome::OK } else { SinkOutcome::Withheld };
         batches::finish(&mut world, items, vec![outcome; events], true);
-        assert_eq!(world.breaker.last_failed_probe(), None);
+        world.now_ms += 100;
     }
     assert_eq!((world.machine.parked_keys(), world.machine.last_failure()), (0, ""));
 }
@@ -164,7 +156,7 @@ fn partly_throttled_batch_keeps_its_deliveries_and_waits_with_the_rest() {
     let outcomes = [SinkOutcome::OK, throttled.clone(), throttled, SinkOutcome::OK];
     batches::finish(&mut world, items, outcomes, false);
     assert_eq!(world.delivered, [0, 3]);
-    assert_eq!(world.breaker.outage(), Some(Outage::Throttled));
+    assert_eq!(world.breaker.outage(), Some(OutageReason::Throttled));
     let wake_at_ms = world.tick().wake_at_ms.expect("the rest is sent again");
     assert!(world.attempt(SINGLE).is_empty() && wake_at_ms > world.now_ms);
     world.now_ms = wake_at_ms;

@@ -34,8 +34,8 @@ pub(super) struct World {
     pub(super) now_ms: u64,
     pub(super) random: u64,
     pub(super) works: Vec<Work>,
-    /// The last probe.
-    pub(super) probe: Option<u64>,
+    /// The running attempts, by the offset of their first event.
+    started: BTreeMap<Offset, StartedAttempt>,
     pub(super) settled: BTreeSet<u64>,
     pub(super) delivered: Vec<u64>,
     /// Settled as delivered since the last crash.
@@ -72,7 +72,7 @@ impl World {
             now_ms: 0,
             random: 1,
             works: Vec::new(),
-            probe: None,
+            started: BTreeMap::new(),
             settled: BTreeSet::new(),
             delivered: Vec::new(),
             delivered_since_crash: BTreeSet::new(),
@@ -112,9 +112,9 @@ impl World {
         let mut items = Vec::new();
         for action in self.on(SubscriptionEvent::PermitGranted(capabilities)).work {
             match action {
-                Action::StartAttempt { items: started, probe } => {
+                Action::StartAttempt { items: started, attempt } => {
                     items = started;
-                    self.probe = probe.or(self.probe);
+                    self.started.insert(items[0].event.offset, attempt);
                 }
                 Action::WriteDeadLetter(request) => self.works.push(Work::DeadLetter(request)),
                 action => panic!("{action:?}"),
@@ -189,14 +189,17 @@ impl World {
     }
 
     pub(super) fn begin_actions(&mut self) {
-        for action in self.tick().work {
-            match action {
-                Action::Read(read) => self.works.push(Work::Read(read)),
-                Action::WriteDeadLetter(request) => self.works.push(Work::DeadLetter(request)),
+        // The worker ticks again when an action ends.
+        while let work = self.tick().work
+            && !work.is_empty()
+        {
+            self.works.extend(work.into_iter().map(|action| match action {
+                Action::Read(read) => Work::Read(read),
+                Action::WriteDeadLetter(request) => Work::DeadLetter(request),
                 action => panic!("{action:?}"),
-            }
+            }));
         }
-        assert!(self.tick().work.is_empty(), "one tick starts everything");
+        assert!(self.tick().work.is_empty(), "a tick that starts nothing leaves no work behind");
     }
 
     pub(super) fn begin(&mut self) {
@@ -226,9 +229,7 @@ impl World {
                     self.delivered_since_crash.insert(offset);
                     assert!(self.settled.insert(offset), "{offset} is settled once");
                 }
-                let results = vec![AttemptResult { item, outcome }];
-                self.on(SubscriptionEvent::AttemptFinished { results, atomic: false });
-                self.breaker.end_attempt(self.probe);
+                self.finish(vec![AttemptResult { item, outcome }], false);
             }
             Work::DeadLetter(request) => self
                 .end_dead_letter(request, matches!(work_result, WorkResult::Success | WorkResult::Rejected)),
@@ -236,6 +237,18 @@ impl World {
                 self.end_read(read, matches!(work_result, WorkResult::Success | WorkResult::Rejected))
             }
         }
+    }
+
+    pub(super) fn finish(&mut self, results: Vec<AttemptResult>, atomic: bool) {
+        let attempt = self.started.remove(&results[0].item.event.offset).expect("the attempt was started");
+        self.on(SubscriptionEvent::AttemptFinished { attempt, results, atomic });
+        self.breaker.end_attempt(&attempt);
+    }
+
+    /// Opens the circuit breaker, and waits until a probe is due.
+    pub(super) fn open_breaker(&mut self) {
+        crate::circuit_breaker::tests::attempt(&mut self.breaker, None, &refused(), self.now_ms);
+        self.now_ms += POLICY.probe_initial_ms;
     }
 
     pub(super) fn end_dead_letter(&mut self, request: DeadLetterRequest, well: bool) {

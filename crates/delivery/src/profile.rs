@@ -1,4 +1,4 @@
-//! Twilio's rules, for the sinks that ask for them. An event that Twilio discards becomes a dead letter.
+//! Applies a sink's delivery profile. Under the Twilio profile, an event that Twilio would discard is dead-lettered.
 //!
 //! Source: <https://www.twilio.com/docs/events/event-delivery-and-duplication>.
 
@@ -7,7 +7,7 @@ use fanfare_sinks::{Delivery, Failure, Outcome};
 
 const TWILIO_WINDOW_MS: u64 = 4 * 3_600_000;
 
-/// The outcomes of an attempt that is not made, because some of its events are too old. None if the attempt is made.
+/// Returns the outcomes of an attempt that must be skipped because an event is too old, or `None` to send it.
 pub(crate) fn overdue(
     profile: DeliveryProfile,
     events: &[Delivery],
@@ -22,7 +22,7 @@ pub(crate) fn overdue(
     events.iter().any(is_old).then(|| events.iter().map(outcome).collect())
 }
 
-/// The outcome as the profile reads an HTTP status.
+/// Reclassifies an outcome according to the profile's rules for HTTP statuses.
 pub(crate) fn classified(profile: DeliveryProfile, outcome: Outcome) -> Outcome {
     let is_discarded = |why: &&Failure| {
         matches!(why.class, Failure::HTTP_STATUS | Failure::GONE | Failure::REDIRECT)
@@ -42,17 +42,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn twilio_gives_up_at_every_refusal_but_429() {
+    fn twilio_rejects_on_every_3xx_and_4xx_except_429() {
         for (status, is_final) in
             [(302, true), (401, true), (408, true), (429, false), (500, false), (0, false)]
         {
-            let down = Outcome::SinkDown {
+            let failed = Outcome::Retry {
                 after: None,
                 why: Failure::new(Failure::HTTP_STATUS, "").with_status(status),
             };
-            assert_eq!(classified(DeliveryProfile::Standard, down.clone()), down);
+            assert_eq!(classified(DeliveryProfile::Standard, failed.clone()), failed);
             assert_eq!(
-                matches!(classified(DeliveryProfile::Twilio, down), Outcome::Rejected { .. }),
+                matches!(classified(DeliveryProfile::Twilio, failed), Outcome::Rejected { .. }),
                 is_final,
                 "{status}"
             );
