@@ -175,7 +175,7 @@ fn parse(message: Result<Bytes, Status>, ingest: &Ingest) -> Result<Request, Sta
     Request::parse_stream(message).map_err(|error| malformed_request(&error))
 }
 
-type WindowPermits = Vec<InflightPermit>;
+type WindowPermits = Vec<OwnedSemaphorePermit>;
 
 /// Limits the stream's unacknowledged requests. When the window is full, reading pauses until responses are sent.
 struct Window {
