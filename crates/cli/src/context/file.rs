@@ -145,14 +145,15 @@ fn lock(path: &Path) -> io::Result<fs::File> {
     Ok(file)
 }
 
-fn create_parent_dir(path: &Path) -> io::Result<()> {
-    match path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-        Some(dir) => fs::DirBuilder::new().recursive(true).mode(0o700).create(dir),
-        None => Ok(()),
-    }
+fn parent_dir(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."))
 }
 
-/// Atomically replaces a file, making it readable only by its owner. Creates the directory if needed.
+fn create_parent_dir(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(parent_dir(path))
+}
+
+/// Atomically and durably replaces a file, making it readable only by its owner. Creates the directory if needed.
 pub(crate) fn write_private(path: &Path, contents: &[u8]) -> io::Result<()> {
     create_parent_dir(path)?;
     let staged = path.with_extension(format!("{}.new", std::process::id()));
@@ -162,10 +163,12 @@ pub(crate) fn write_private(path: &Path, contents: &[u8]) -> io::Result<()> {
         .truncate(true)
         .mode(0o600)
         .open(&staged)
-        .and_then(|mut file| file.write_all(contents))
+        .and_then(|mut file| file.write_all(contents).and_then(|()| file.sync_all()))
         .and_then(|()| fs::rename(&staged, path));
     if written.is_err() {
         drop(fs::remove_file(&staged));
     }
-    written
+    written?;
+    // Sync the directory, or a crash could undo the rename.
+    fs::File::open(parent_dir(path))?.sync_all()
 }
