@@ -101,7 +101,7 @@ async fn measure(
     options: &Options,
 ) -> Result<DeliverMeasures, Error> {
     let load = arguments.load();
-    let events = load.requests() * u64::from(load.batch);
+    let events = load.events();
     if events > EVENTS_MAX {
         let message = format!("the run would publish {events} events, but the limit is {EVENTS_MAX}");
         return Err(Error::usage(message, "lower --rate, --duration or --count"));

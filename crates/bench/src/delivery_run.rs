@@ -27,7 +27,7 @@ impl DeliveryRun {
     /// have one of the first `failing_keys` keys.
     pub(crate) async fn start(pool: EventPool, load: &Load, failing_keys: usize) -> Result<Self, Error> {
         let (pool, signals) = (Arc::new(pool), Signals::new());
-        let events = load.requests() * u64::from(load.batch);
+        let events = load.events();
         let ledger = Arc::new(DeliveryLedger::new(events, Instant::now()));
         (0..events)
             .filter(|number| pool.key(*number) < failing_keys)

@@ -33,17 +33,17 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Returns the maximum number of requests in the run.
+    /// Returns the maximum number of events in the run.
+    pub(crate) fn events(&self) -> u64 {
+        let Some(rate) = self.rate else { return self.events_max };
+        let millis = u64::try_from((self.warmup + self.measured).as_millis()).unwrap_or(u64::MAX);
+        let by_time = u64::from(rate).saturating_mul(millis) / 1000;
+        self.events_max.min(by_time.next_multiple_of(self.batch.into()))
+    }
+
+    /// Returns the maximum number of requests in the run. The last one may be a partial batch.
     pub(crate) fn requests(&self) -> u64 {
-        let by_count = self.events_max / u64::from(self.batch);
-        match self.rate {
-            None => by_count,
-            Some(rate) => {
-                let millis = u64::try_from((self.warmup + self.measured).as_millis()).unwrap_or(u64::MAX);
-                let events = u64::from(rate).saturating_mul(millis) / 1000;
-                by_count.min(events.div_ceil(self.batch.into()))
-            }
-        }
+        self.events().div_ceil(self.batch.into())
     }
 
     pub(crate) fn mode(&self) -> &'static str {
@@ -111,6 +111,7 @@ pub(crate) async fn drive(
     let plan = Arc::new(ProducerPlan {
         pool,
         batch: load.batch,
+        events: load.events(),
         requests: load.requests(),
         in_flight: load.in_flight,
         measure_from,

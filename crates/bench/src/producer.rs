@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -41,6 +42,8 @@ pub(crate) struct ProducerPlan {
     pub(crate) pool: Arc<EventPool>,
     /// Events per request.
     pub(crate) batch: u32,
+    /// The total number of events across all producers.
+    pub(crate) events: u64,
     /// The total number of requests across all producers.
     pub(crate) requests: u64,
     /// The maximum number of in-flight requests per producer in a closed loop.
@@ -55,6 +58,20 @@ pub(crate) struct ProducerPlan {
     pub(crate) stop: CancellationToken,
     /// Ledger of sent events, for runs that compare it with the events that arrive.
     pub(crate) ledger: Option<Arc<DeliveryLedger>>,
+}
+
+impl ProducerPlan {
+    /// Returns the number of events in `request`. Only the last request can be a partial batch.
+    fn size_of(&self, request: u64) -> u32 {
+        let left = self.events.saturating_sub(request * u64::from(self.batch));
+        u32::try_from(left).map_or(self.batch, |left| left.min(self.batch))
+    }
+
+    /// Returns the numbers of the events in `request`.
+    fn events_of(&self, request: u64) -> Range<u64> {
+        let first = request * u64::from(self.batch);
+        first..first + u64::from(self.size_of(request))
+    }
 }
 
 /// Determines when a producer sends.
@@ -274,17 +291,16 @@ impl Producer {
     }
 
     fn send(&mut self, plan: &ProducerPlan, request: u64, since: Instant) {
-        let first = request * u64::from(plan.batch);
         let batch = Batch {
             pool: plan.pool.clone(),
             sequence: self.next_sequence,
             resume: std::mem::take(&mut self.resume),
-            first,
-            count: plan.batch,
+            first: plan.events_of(request).start,
+            count: plan.size_of(request),
         };
         self.next_sequence += 1;
         if let Some(ledger) = &plan.ledger {
-            (first..first + u64::from(plan.batch)).for_each(|event| ledger.sent(event, since));
+            plan.events_of(request).for_each(|event| ledger.sent(event, since));
         }
         // The channel is never full, because its capacity is the in-flight limit. If it is closed, the response stream
         // ends with the reason.
@@ -307,10 +323,9 @@ impl Producer {
             None => return,
         };
         let Some(Sent { request, since }) = self.in_flight.pop_front() else { return };
-        let first = request * u64::from(plan.batch);
-        let mut committed = u64::from(plan.batch);
+        let mut committed = u64::from(plan.size_of(request));
         let mut delay = None;
-        for (event, result) in (first..).zip(&batch.results) {
+        for (event, result) in plan.events_of(request).zip(&batch.results) {
             self.tally.duplicates += u64::from(result.duplicate);
             let Some(Outcome::Error(error)) = &result.outcome else { continue };
             committed -= 1;
@@ -336,12 +351,11 @@ impl Producer {
     }
 
     fn abandon_in_flight(&mut self, plan: &ProducerPlan, status: &Status) {
-        let lost = self.in_flight.len() as u64 * u64::from(plan.batch);
+        let lost: u64 = self.in_flight.iter().map(|sent| u64::from(plan.size_of(sent.request))).sum();
         self.tally.fail(&format!("{:?}: {}", status.code(), status.message()), lost.max(1));
         for sent in self.in_flight.drain(..) {
-            let first = sent.request * u64::from(plan.batch);
             if let Some(ledger) = &plan.ledger {
-                (first..first + u64::from(plan.batch)).for_each(|event| ledger.record_rejection(event));
+                plan.events_of(sent.request).for_each(|event| ledger.record_rejection(event));
             }
         }
     }
@@ -350,7 +364,7 @@ impl Producer {
         if let Schedule::Open { due, next, step, .. } = schedule {
             let due = if plan.stop.is_cancelled() { *due.borrow() } else { plan.requests };
             let requests = due.saturating_sub(*next).div_ceil(*step);
-            self.tally.unsent = requests * u64::from(plan.batch);
+            self.tally.unsent = (0..requests).map(|nth| u64::from(plan.size_of(*next + nth * *step))).sum();
         }
     }
 }

@@ -18,6 +18,8 @@ fn load(rate: Option<u32>, batch: u32, events_max: u64) -> Load {
 fn run_is_limited_by_duration_and_event_count() {
     let cases = [
         (load(None, 100, 1000), 10),
+        (load(None, 100, 50), 1),
+        (load(Some(1000), 100, 150), 2),
         (load(Some(1000), 1, u64::MAX), 10_500),
         (load(Some(1000), 100, u64::MAX), 105),
         (load(Some(1000), 100, 2000), 20),
@@ -42,7 +44,9 @@ fn committed(fake: &FakePublisher) -> usize {
 
 #[tokio::test]
 async fn both_loops_send_every_event_once() {
-    for (rate, batch) in [(None, 1), (None, 7), (Some(2000), 1), (Some(4000), 10)] {
+    for (rate, batch) in
+        [(None, 1), (None, 7), (Some(2000), 1), (Some(4000), 10), (None, 100), (None, 500), (Some(4000), 100)]
+    {
         let fake = FakePublisher::default();
         let load = Load { warmup: Duration::ZERO, ..load(rate, batch, 210) };
         let outcome = run(&fake, load, None).await;
