@@ -17,6 +17,7 @@ services:
       FANFARE_LISTEN__GRPC: "0.0.0.0:7070"
       # Ports are published only on the host's loopback interface. Before you expose them, mount a certificate and key
       # and replace this setting with FANFARE_LISTEN__TLS__CERTIFICATE and FANFARE_LISTEN__TLS__PRIVATE_KEY.
+      # The health check then needs FANFARE_ADDR, with https:// and a name from the certificate, and FANFARE_CA.
       FANFARE_LISTEN__ALLOW_PLAINTEXT: "true"
     ports:
       - "127.0.0.1:7070:7070"

@@ -31,6 +31,7 @@ x-settings: &settings
   FANFARE_LISTEN__GRPC: "0.0.0.0:7070"
   # Ports are published only on the host's loopback interface. Before you expose them, mount a certificate and key
   # and replace this setting with FANFARE_LISTEN__TLS__CERTIFICATE and FANFARE_LISTEN__TLS__PRIVATE_KEY.
+  # The health check then needs FANFARE_ADDR, with https:// and a name from the certificate, and FANFARE_CA.
   FANFARE_LISTEN__ALLOW_PLAINTEXT: "true"
   # These two settings allow delivery to the receiver below. Remove them if your endpoints are on the internet.
   FANFARE_DELIVERY__ALLOW_CIDRS: '["172.16.0.0/12", "192.168.0.0/16"]'

@@ -23,8 +23,8 @@ use crate::config::Config;
 
 /// This file is written last during initialization, so a directory that contains it is complete.
 const IDENTITY: &str = "identity";
-/// Names that an interrupted initialization, a file system or a container image can leave in the directory.
-const UNFINISHED: [&str; 11] = [
+/// Names that an interrupted initialization, dev mode, a file system or a container image can leave in the directory.
+const UNFINISHED: [&str; 12] = [
     "LOCK",
     "journal",
     "identity",
@@ -34,6 +34,7 @@ const UNFINISHED: [&str; 11] = [
     "catalog",
     "first-key",
     "dev-key",
+    "cluster",
     "lost+found",
     ".keep",
 ];
