@@ -57,9 +57,6 @@ pub enum SubscriptionCommand {
     },
 }
 
-/// The version that turns off validation for a selector.
-const AS_PUBLISHED: &str = "as-published";
-
 #[derive(Args, Debug)]
 pub struct CreateSubscriptionArguments {
     /// A unique name that you can use instead of the ID
@@ -70,7 +67,7 @@ pub struct CreateSubscriptionArguments {
     sink: String,
     /// Event type or wildcard, such as 'com.acme.*'; can be repeated
     ///
-    /// Append @VERSION to pin a schema version instead of using the latest, or @as-published to deliver events without checking them against a version.
+    /// Events are delivered as they were published. Append @VERSION to pin a schema version.
     #[arg(long = "type", value_name = "TYPE[@VERSION]", required = true)]
     types: Vec<TypeArgument>,
     /// Where to start: latest, earliest, an age such as 1h, an RFC 3339 time, or PARTITION@OFFSET
@@ -103,11 +100,9 @@ impl FromStr for TypeArgument {
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, version) = match text.split_once('@') {
             None => (text, None),
-            Some((name, AS_PUBLISHED)) => (name, Some(Version::AsPublished(()))),
             Some((name, version)) => {
                 let version = version.parse().ok().filter(|&version| version > 0);
-                let version =
-                    version.ok_or("the version after @ must be a positive number or as-published")?;
+                let version = version.ok_or("the version after @ must be a positive number")?;
                 (name, Some(Version::SchemaVersion(version)))
             }
         };
@@ -259,8 +254,7 @@ mod tests {
         let chosen = |version| Ok(TypeArgument(v1::Selector { r#type: "a.b".to_owned(), version }));
         assert_eq!("a.b".parse(), chosen(None));
         assert_eq!("a.b@3".parse(), chosen(Some(Version::SchemaVersion(3))));
-        assert_eq!("a.b@as-published".parse(), chosen(Some(Version::AsPublished(()))));
-        for bad in ["", "@1", "a@", "a@0", "a@x", "a@1@2", "@as-published"] {
+        for bad in ["", "@1", "a@", "a@0", "a@x", "a@1@2"] {
             assert!(bad.parse::<TypeArgument>().is_err(), "{bad} should be rejected");
         }
     }

@@ -1,19 +1,19 @@
 //! Schemas: named JSON Schemas with immutable versions.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use fanfare_catalog::{ChangeError, ObjectKind, Schema, SchemaSettings, SchemaVersion, Tenant};
 use fanfare_json_schema::{DOCUMENT_BYTES_MAX, SchemaError};
-use fanfare_model::{SubscribedType, SubscriptionId};
+use fanfare_model::SubscriptionId;
 
 use crate::{
     control::{Control, UpdateRounds, check_name},
     error::{ControlError, FieldViolation},
     list::{ListRequest, Listed},
 };
-
-/// The maximum number of subscriptions listed in a response.
-const TOUCHED_MAX: usize = 10_000;
 
 /// A new schema and the document of its first version.
 #[derive(Clone, Debug)]
@@ -175,35 +175,35 @@ impl Control {
         Ok(self.schemas.check(tenant.account(), document).await??)
     }
 
-    /// Returns up to 10,000 subscriptions that select an event type validated by the schema. For a system schema, this
-    /// includes the subscriptions of all accounts.
+    /// Returns the subscriptions that pin the schema, each with its pinned versions. For a system schema, this includes
+    /// the subscriptions of all accounts.
     ///
     /// # Errors
     /// Fails if the account has been deleted.
-    pub fn subscriptions_using_schema(
+    pub fn schema_pins(
         &self,
         tenant: Tenant,
         id: &str,
-    ) -> Result<Vec<SubscriptionId>, ControlError> {
+    ) -> Result<BTreeMap<SubscriptionId, BTreeSet<u32>>, ControlError> {
         let own = self.account(tenant)?;
-        let Some(schema) = own.schema(id) else { return Ok(Vec::new()) };
+        let Some(schema) = own.schema(id) else { return Ok(BTreeMap::new()) };
         let view = self.catalog.view();
         let is_shared = own.system.schemas.get(id).is_some_and(|shared| Arc::ptr_eq(shared, schema));
         let others = view.accounts.values().filter(|other| is_shared && other.account.id != tenant.account());
-        let mut touched = Vec::new();
+        let mut pins: BTreeMap<SubscriptionId, BTreeSet<u32>> = BTreeMap::new();
         for account in others.chain([&own]) {
-            let types = account.event_types.keys().chain(account.system.event_types.keys());
-            let has_schema = |name: &&String| {
+            let has_schema = |name: &str| {
                 let found = account.event_type(name).and_then(|event_type| account.schema_of(event_type));
                 found.is_some_and(|found| Arc::ptr_eq(found, schema))
             };
-            let names: Vec<_> = types.filter(has_schema).collect();
-            let is_touched = |one: &SubscribedType| names.iter().any(|name| one.chooses(name));
-            let subscriptions = account.subscriptions.values().filter(|one| one.types.iter().any(is_touched));
-            touched
-                .extend(subscriptions.map(|subscription| subscription.id).take(TOUCHED_MAX - touched.len()));
+            for subscription in account.subscriptions.values() {
+                let types = subscription.types.iter().filter(|one| has_schema(&one.event_type));
+                for version in types.filter_map(|one| one.schema_version) {
+                    pins.entry(subscription.id).or_default().insert(version);
+                }
+            }
         }
-        Ok(touched)
+        Ok(pins)
     }
 
     /// Returns the document of a schema version in any account, or `None` if it does not exist. Requires no

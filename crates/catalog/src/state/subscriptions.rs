@@ -276,7 +276,7 @@ fn check_version(schema: Option<&Arc<Schema>>, index: usize, version: u32) -> Re
     if schema.version(version).is_none() {
         let latest = schema.latest_version();
         let problem = format!(
-            "schema {} has no version {version}: choose 1 to {latest}, or omit the version to use the latest",
+            "schema {} has no version {version}: choose 1 to {latest}, or omit the version",
             schema.id
         );
         return Err(ChangeError::invalid(field, problem));

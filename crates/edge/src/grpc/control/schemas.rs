@@ -10,6 +10,9 @@ use tonic::{Request, Response, Status};
 use super::{ControlServices, Update, open, required};
 use crate::{grpc::time::to_api, page::PagedList, problem::Problem};
 
+/// The maximum number of subscriptions listed in a response.
+const SUBSCRIPTION_IDS_MAX: usize = 10_000;
+
 #[tonic::async_trait]
 impl v1::schema_service_server::SchemaService for ControlServices {
     async fn create_schema(
@@ -35,8 +38,8 @@ impl v1::schema_service_server::SchemaService for ControlServices {
         let v1::CreateSchemaVersionRequest { schema_id, document, .. } = request;
         let created = control.create_schema_version(tenant, &schema_id, &document).await;
         let version = Some(with_document(&created.map_err(Problem::from)?));
-        let touched = self.control.subscriptions_using_schema(tenant, &schema_id).map_err(Problem::from)?;
-        let subscription_ids = touched.iter().map(ToString::to_string).collect();
+        let pins = self.control.schema_pins(tenant, &schema_id).map_err(Problem::from)?;
+        let subscription_ids = pins.keys().take(SUBSCRIPTION_IDS_MAX).map(ToString::to_string).collect();
         Ok(Response::new(v1::CreateSchemaVersionResponse { version, subscription_ids }))
     }
 

@@ -137,9 +137,8 @@ fn settings(subscription: v1::Subscription) -> SubscriptionSettings {
     let selector = |selector: v1::Selector| Selector {
         event_type: selector.r#type,
         version: match selector.version {
-            None => SelectorVersion::Latest,
             Some(Version::SchemaVersion(version)) => SelectorVersion::Pinned(version),
-            Some(Version::AsPublished(())) => SelectorVersion::AsPublished,
+            Some(Version::AsPublished(())) | None => SelectorVersion::AsPublished,
         },
     };
     SubscriptionSettings {

@@ -58,7 +58,8 @@ async fn incompatible_version_is_rejected_with_counterexample() {
     let request = CreateEventTypeRequest { event_type: Some(order), ..Default::default() };
     rpc(caller.event_types.clone().create_event_type(request)).await.unwrap();
     let sink = caller.sink(webhook("https://example.com/hook")).await.unwrap();
-    let selectors = vec![Selector { r#type: "paid".to_owned(), version: None }];
+    let version = Some(fanfare_proto::v1::selector::Version::SchemaVersion(1));
+    let selectors = vec![Selector { r#type: "paid".to_owned(), version }];
     let subscription = Some(Subscription { sink_id: sink.id, selectors, ..Subscription::default() });
     let request = CreateSubscriptionRequest { subscription, ..Default::default() };
     let subscribed = rpc(caller.subscriptions.clone().create_subscription(request)).await.unwrap();

@@ -260,32 +260,34 @@ async fn committed_change_is_returned_without_partition_confirmation() {
 }
 
 #[tokio::test]
-async fn omitted_version_is_pinned_to_latest() {
+async fn subscription_is_pinned_only_on_request() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let document = || r#"{"type": "object"}"#.to_owned();
     let schema = Some(Schema { id: "Order".to_owned(), document: document(), ..Schema::default() });
     let mut schemas = caller.schemas.clone();
     rpc(schemas.create_schema(CreateSchemaRequest { schema, ..Default::default() })).await.unwrap();
-    let add = || CreateSchemaVersionRequest {
+    let add = |title: &str| CreateSchemaVersionRequest {
         schema_id: "Order".to_owned(),
-        document: document(),
+        document: format!(r#"{{"type": "object", "title": "{title}"}}"#),
         ..Default::default()
     };
-    rpc(schemas.create_schema_version(add())).await.unwrap();
+    rpc(schemas.create_schema_version(add("second"))).await.unwrap();
     let paid = EventType { name: "paid".to_owned(), schema_id: "Order".to_owned(), ..EventType::default() };
     let request = CreateEventTypeRequest { event_type: Some(paid), ..Default::default() };
     rpc(caller.event_types.clone().create_event_type(request)).await.unwrap();
     caller.event_type("free").await;
 
     let sink = caller.sink(webhook(HOOK)).await.unwrap();
-    let created = create(&caller, wanted(&sink.id, &["paid", "free"]), None).await.unwrap();
+    let mut requested = wanted(&sink.id, &["paid", "free"]);
+    requested.selectors[0].version = Some(Version::SchemaVersion(2));
+    let created = create(&caller, requested, None).await.unwrap();
     let versions = |subscription: &Subscription| {
         subscription.selectors.iter().map(|selector| selector.version).collect::<Vec<_>>()
     };
     let pinned = [Some(Version::SchemaVersion(2)), Some(Version::AsPublished(()))];
     assert_eq!(versions(&created), pinned);
-    rpc(schemas.create_schema_version(add())).await.unwrap();
+    rpc(schemas.create_schema_version(add("third"))).await.unwrap();
     let mut client = caller.subscriptions.clone();
     let change = Subscription { id: created.id, description: "d".to_owned(), ..Subscription::default() };
     let request = UpdateSubscriptionRequest {
@@ -298,8 +300,7 @@ async fn omitted_version_is_pinned_to_latest() {
     assert_eq!(versions(&described), pinned, "a later version changes nothing");
 
     let as_published = Selector { r#type: "paid".to_owned(), version: Some(Version::AsPublished(())) };
-    let wanted = Subscription { selectors: vec![as_published.clone()], ..wanted(&sink.id, &[]) };
-    assert_eq!(create(&caller, wanted, None).await.unwrap().selectors, [as_published]);
+    assert_eq!(create(&caller, wanted(&sink.id, &["paid"]), None).await.unwrap().selectors, [as_published]);
 }
 
 #[tokio::test]

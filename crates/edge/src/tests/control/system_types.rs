@@ -55,8 +55,9 @@ async fn system_type_is_shared_and_only_operator_can_change_it() {
     publish(&node, &later).await.unwrap();
 
     let sink = later.sink(webhook("https://example.com/hook")).await.unwrap();
-    let subscription = later.subscription(choice(&sink, "paid")).await.unwrap();
-    assert_eq!(subscription.selectors[0].version, Some(v1::selector::Version::SchemaVersion(2)));
+    let mut pinned = choice(&sink, "paid");
+    pinned.selectors[0].version = Some(v1::selector::Version::SchemaVersion(2));
+    let subscription = later.subscription(pinned).await.unwrap();
     let own = earlier.sink(webhook("https://example.com/hook")).await.unwrap();
     earlier.subscription(choice(&own, "paid")).await.unwrap();
     assert_eq!(add_version(&operator).await.unwrap(), [subscription.id.as_str()]);
