@@ -40,6 +40,8 @@ impl Control {
         Ok(self.catalog.create_schema(tenant, &new.id, new.settings, &new.document).await?)
     }
 
+    /// Adds a version, or returns the latest version if it has the same document.
+    ///
     /// # Errors
     /// Fails if the document is not a supported schema or violates the compatibility setting, the schema does not
     /// exist, or the catalog rejects the change.
@@ -54,6 +56,10 @@ impl Control {
         loop {
             let stored = self.writable_schema(tenant, id)?;
             if !self.catalog.is_repeat() {
+                if stored.versions.last().is_some_and(|latest| latest.document.trim() == document.trim()) {
+                    let number = stored.latest_version();
+                    return VersionedSchema::of(stored, number);
+                }
                 self.check_compatibility(tenant, &stored, document).await?;
             }
             // Retry if another version was added concurrently, because this document was not checked against it.

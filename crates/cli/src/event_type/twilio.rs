@@ -46,9 +46,11 @@ async fn create_schema(client: &Client, known: &KnownSchema) -> Result<(), Statu
     let request = v1::CreateSchemaRequest { schema, ..Default::default() };
     or_existing(client.schemas().create_schema(client.request(request)).await)?;
     let stored = client.schemas().get_schema(client.request(v1::GetSchemaRequest { id: id() })).await?;
-    for _ in stored.into_inner().schema.unwrap_or_default().latest_version..known.versions {
-        let request =
-            v1::CreateSchemaVersionRequest { schema_id: id(), document: document(), ..Default::default() };
+    for number in stored.into_inner().schema.unwrap_or_default().latest_version + 1..=known.versions {
+        // An identical document would not create a version.
+        let document =
+            document().replacen('{', &format!(r#"{{"title": "{} version {number}","#, known.id), 1);
+        let request = v1::CreateSchemaVersionRequest { schema_id: id(), document, ..Default::default() };
         client.schemas().create_schema_version(client.request(request)).await?;
     }
     Ok(())

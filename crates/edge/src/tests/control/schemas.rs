@@ -19,7 +19,9 @@ async fn versions_are_numbered_immutable_and_have_a_dataschema_uri() {
         document: "true".to_owned(),
         ..Default::default()
     };
-    let second = rpc(client.create_schema_version(request)).await.unwrap().version.unwrap();
+    let second = rpc(client.create_schema_version(request.clone())).await.unwrap().version.unwrap();
+    let repeated = rpc(client.create_schema_version(request)).await.unwrap().version.unwrap();
+    assert_eq!(repeated, second, "an identical document creates no version");
     assert_eq!((second.version, second.dataschema.as_str()), (2, "urn:fanfare:schema:Order:2"));
     for (version, document) in [(1, "{ }"), (2, "true"), (0, "true")] {
         let request = GetSchemaVersionRequest { schema_id: "Order".to_owned(), version };
