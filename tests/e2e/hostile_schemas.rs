@@ -35,7 +35,7 @@ async fn schema_version_too_complex_to_compare_is_rejected() -> anyhow::Result<(
     for (id, old, new, expected) in [
         ("Deep", deep("string"), deep("integer"), "rejects data that"),
         ("Wide", alternatives("x"), alternatives("y"), "rejects data that"),
-        ("Other", json!({ "type": "integer" }), json!({ "type": "string" }), "namely data matching"),
+        ("Other", json!({ "type": "integer" }), json!({ "type": "string" }), "it sets type to"),
     ] {
         client.create_schema(id, &old).await?;
         let rejection = client.add_schema_version(id, &new).await.err().context(id)?;

@@ -1,4 +1,4 @@
-//! Checks compatibility between schema versions for all possible data, using the `jsonschema` crate's schema algebra.
+//! Checks compatibility between schema versions for all possible data.
 //!
 //! The writer's schema is treated as closed: if it has `properties`, producers are assumed to send no others, even
 //! though JSON Schema allows them. Otherwise, adding an optional property would never be compatible. The reader's
@@ -7,21 +7,21 @@
 use std::fmt;
 
 use fanfare_model::Compatibility;
-use jsonschema::canonical::{self, CanonicalSchema, Containment, Satisfiability};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{asserts_format, parse, written};
-
-/// Maximum length of the schema that describes the incompatible data.
-const WITNESS_CHARS_MAX: usize = 400;
+use crate::{
+    algebra, asserts_format,
+    diff::{Difference, diff},
+    parse, written,
+};
 
 /// A new schema version violates the compatibility rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncompatibleVersions {
     pub rejecting: RejectingVersion,
-    /// A schema that describes the incompatible data, or `None` if compatibility could not be determined.
-    pub data: Option<String>,
+    /// `None` if the comparison did not finish.
+    difference: Option<Difference>,
 }
 
 /// The version that rejects data that the other one allows.
@@ -36,7 +36,7 @@ impl IncompatibleVersions {
     pub(crate) fn undecided(rule: Compatibility) -> Self {
         let rejecting =
             if rule == Compatibility::Forward { RejectingVersion::Latest } else { RejectingVersion::New };
-        Self { rejecting, data: None }
+        Self { rejecting, difference: None }
     }
 }
 
@@ -57,16 +57,11 @@ pub(crate) fn check_compatibility(
         Compatibility::Full => (true, true),
         Compatibility::None => (false, false),
     };
-    let check = |by: &str, of: &str, rejecting| match rejected_data(by, of) {
-        RejectedData::Nothing => Ok(()),
-        RejectedData::Data(schema) => Err(IncompatibleVersions { rejecting, data: Some(schema) }),
-        RejectedData::Unknown => Err(IncompatibleVersions { rejecting, data: None }),
-    };
     if backward {
-        check(new, old, RejectingVersion::New)?;
+        check_direction(old, new, RejectingVersion::New)?;
     }
     if forward {
-        check(old, new, RejectingVersion::Latest)?;
+        check_direction(new, old, RejectingVersion::Latest)?;
     }
     Ok(())
 }
@@ -77,62 +72,54 @@ impl fmt::Display for IncompatibleVersions {
             RejectingVersion::New => ("the new version", "the latest one"),
             RejectingVersion::Latest => ("the latest version", "the new one"),
         };
-        match &self.data {
-            Some(data) => {
-                write!(f, "{rejecting} rejects data that {allowing} allows, namely data matching {data}")
+        if !self.difference.as_ref().is_some_and(|difference| difference.is_certain) {
+            f.write_str("cannot determine whether ")?;
+        }
+        write!(f, "{rejecting} rejects data that {allowing} allows")?;
+        match &self.difference {
+            Some(Difference { pointer, change, .. }) if pointer.is_empty() => {
+                write!(f, " (at the root, it {change})")
             }
-            None => write!(f, "cannot determine whether {rejecting} rejects data that {allowing} allows"),
+            Some(Difference { pointer, change, .. }) => write!(f, " (at {pointer}, it {change})"),
+            None => f.write_str(" (the comparison exceeded its time or memory limit)"),
         }
     }
 }
 
 impl std::error::Error for IncompatibleVersions {}
 
-enum RejectedData {
-    Nothing,
-    Data(String),
-    Unknown,
+/// Checks that the document `reader` accepts the data that the document `writer` describes.
+fn check_direction(
+    writer: &str,
+    reader: &str,
+    rejecting: RejectingVersion,
+) -> Result<(), IncompatibleVersions> {
+    let (Ok(writer), Ok(reader)) = (parse(writer), parse(reader)) else {
+        return Err(IncompatibleVersions { rejecting, difference: None });
+    };
+    let Err(mut difference) = diff(&writer, &reader, false) else { return Ok(()) };
+    if !difference.is_certain {
+        match includes_document(&reader, &writer) {
+            Some(true) => return Ok(()),
+            Some(false) => difference.is_certain = true,
+            None => {}
+        }
+    }
+    Err(IncompatibleVersions { rejecting, difference: Some(difference) })
 }
 
-/// Returns the data that schema `of` describes and schema `by` rejects.
-fn rejected_data(by: &str, of: &str) -> RejectedData {
-    let (Ok(by), Ok(of)) = (parse(by), parse(of)) else { return RejectedData::Unknown };
+/// Applies the algebra to whole documents, which can decide a change that restructures a schema.
+fn includes_document(reader: &Value, writer: &Value) -> Option<bool> {
+    let formats = asserts_format(reader);
     // The algebra needs one setting for both operands. Assuming formats that the writer does not assert is unsound.
-    if asserts_format(&by) && !asserts_format(&of) {
-        return RejectedData::Unknown;
+    if formats && !asserts_format(writer) {
+        return None;
     }
-    let canonical = |schema: &Value| canonical(schema, asserts_format(&by));
-    let Some(reader) = canonical(&by) else { return RejectedData::Unknown };
     // Check equality first, because the algebra cannot compare a recursive schema with its closed form.
-    if canonical(&of).is_some_and(|open| open == reader) {
-        return RejectedData::Nothing;
+    if reader == writer || algebra::are_equal(reader, writer, formats) {
+        return Some(true);
     }
-    let Some(writer) = canonical(&written::closed(&of)) else { return RejectedData::Unknown };
-    if matches!(reader.covers(&writer), Ok(Containment::Yes)) {
-        return RejectedData::Nothing;
-    }
-    let Ok(rejected) = writer.subtract(&reader) else { return RejectedData::Unknown };
-    match rejected.satisfiability() {
-        Satisfiability::No => RejectedData::Nothing,
-        Satisfiability::Yes => RejectedData::Data(shown(rejected.to_json_schema())),
-        Satisfiability::Unknown => RejectedData::Unknown,
-    }
-}
-
-fn canonical(schema: &Value, asserts_format: bool) -> Option<CanonicalSchema> {
-    canonical::options().offline().should_validate_formats(asserts_format).canonicalize(schema).ok()
-}
-
-/// Formats a schema as one line of bounded length.
-fn shown(mut schema: Value) -> String {
-    if let Value::Object(members) = &mut schema {
-        members.remove("$schema");
-    }
-    let text = schema.to_string();
-    match text.char_indices().nth(WITNESS_CHARS_MAX) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text,
-    }
+    algebra::includes(reader, &written::closed(writer), formats)
 }
 
 #[cfg(test)]
@@ -239,16 +226,82 @@ mod tests {
         assert_eq!(kept(&undescribed("string"), &undescribed("number")), (false, false));
     }
 
+    fn object(properties: Value) -> Value {
+        order(properties, &[])
+    }
+
+    fn with(mut schema: Value, keyword: &str, value: Value) -> Value {
+        schema[keyword] = value;
+        schema
+    }
+
     #[test]
-    fn error_shows_the_incompatible_data() {
-        let old = order(json!({ "id": { "type": "string" } }), &["id"]).to_string();
-        let new = order(json!({ "id": { "type": "string", "maxLength": 8 } }), &["id"]).to_string();
-        let rejected = check_compatibility(Compatibility::Backward, &old, &new).unwrap_err();
-        assert!(rejected.to_string().contains(r#""minLength":9"#), "{rejected}");
-        assert!(
-            rejected.to_string().starts_with("the new version rejects data that the latest one allows"),
-            "{rejected}"
-        );
+    fn optional_property_can_be_added_anywhere() {
+        let text = json!({ "type": "string" });
+        let tagged = |tag: &str, mut inner: Value| {
+            inner["properties"]["tag"] = json!({ "const": tag });
+            with(inner, "required", json!(["tag"]))
+        };
+        let draft_7 = |inner| with(inner, "$schema", json!("http://json-schema.org/draft-07/schema#"));
+        let contexts = |inner: Value| {
+            let mut recursive = inner.clone();
+            recursive["properties"]["kids"] = json!({ "type": "array", "items": { "$ref": "#" } });
+            let mut huge = inner.clone();
+            huge["properties"]["n"] = json!({ "type": "integer", "maximum": u64::MAX });
+            [
+                recursive,
+                huge,
+                with(inner.clone(), "additionalProperties", json!(true)),
+                with(inner.clone(), "not", json!({ "required": ["c"] })),
+                draft_7(with(inner.clone(), "additionalProperties", json!(false))),
+                object(json!({ "x": { "oneOf": [inner, { "type": "null" }] } })),
+                json!({ "allOf": [inner, { "required": ["a"] }] }),
+                json!({ "oneOf": [tagged("one", inner), tagged("two", object(json!({ "b": { "type": "number" } })))] }),
+            ]
+        };
+        let old = object(json!({ "a": text }));
+        let new = object(json!({ "a": text, "b": { "type": "string", "format": "uuid" } }));
+        assert_eq!(kept(&old, &draft_7(old.clone())), (true, true));
+        for (old, new) in contexts(old).into_iter().zip(contexts(new)) {
+            assert!(kept(&old, &new).0, "{new}");
+            assert_eq!(kept(&old, &with(old.clone(), "description", json!("new"))), (true, true), "{old}");
+        }
+    }
+
+    #[test]
+    fn wider_definition_is_incompatible_where_matching_it_can_reject_data() {
+        let reference = json!({ "$ref": "#/$defs/Short" });
+        for context in [
+            json!({ "not": reference }),
+            json!({ "oneOf": [reference, { "type": "string", "minLength": 3 }] }),
+            json!({ "if": reference, "then": false }),
+            json!({ "contains": reference, "maxContains": 1 }),
+        ] {
+            let version = |max: u32| {
+                with(context.clone(), "$defs", json!({ "Short": { "type": "string", "maxLength": max } }))
+            };
+            assert!(!kept(&version(2), &version(5)).0, "{context}");
+        }
+    }
+
+    #[test]
+    fn error_names_the_place_and_the_change() {
+        let lines = |line: Value| object(json!({ "lines": { "items": line } })).to_string();
+        let id = |schema: Value| object(json!({ "id": schema }));
+        let old = id(json!({ "enum": ["a", "b"] }));
+        for (new, expected) in [
+            (id(json!({ "enum": ["a"] })), r#"(at /lines/*/id, it does not allow the value "b")"#),
+            (id(json!({ "type": "number" })), r#"(at /lines/*/id, it sets type to "number")"#),
+            (with(old.clone(), "required", json!(["id"])), r#"(at /lines/*, it requires the property "id")"#),
+            (
+                with(old.clone(), "not", json!({ "required": ["id"] })),
+                r#"(at /lines/*, it changes the keyword "not")"#,
+            ),
+        ] {
+            let rejected = check_compatibility(Compatibility::Backward, &lines(old.clone()), &lines(new));
+            let message = rejected.unwrap_err().to_string();
+            assert!(message.ends_with(expected), "{message}");
+        }
     }
 
     #[test]

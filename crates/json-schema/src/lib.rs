@@ -4,9 +4,13 @@
 //! [`SchemaService`] is the only way to reach it. Registration, publishing and delivery at a pinned version all use that
 //! service, so their results agree. Nothing is fetched over the network: a reference to another document is rejected.
 
+mod algebra;
 mod compatibility;
+mod diff;
+mod document;
 mod error;
 mod linear;
+mod scope;
 mod service;
 mod tree;
 mod validator;

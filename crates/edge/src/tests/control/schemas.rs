@@ -50,7 +50,7 @@ async fn versions_are_numbered_immutable_and_have_a_dataschema_uri() {
 }
 
 #[tokio::test]
-async fn incompatible_version_is_rejected_with_counterexample() {
+async fn incompatible_version_is_rejected_with_the_change() {
     let node = Node::new().await;
     let caller = node.caller("acme").await;
     let document = |max: u32| format!(r#"{{"type": "string", "maxLength": {max}}}"#);
@@ -74,7 +74,7 @@ async fn incompatible_version_is_rejected_with_counterexample() {
     let before = node.catalog.view();
     let rejected = add(5).await.unwrap_err();
     assert_eq!(summary(&rejected), (Code::FailedPrecondition, "SCHEMA_INCOMPATIBLE".to_owned()));
-    assert!(rejected.message().contains(r#""minLength":6"#), "{rejected}");
+    assert!(rejected.message().contains("sets maxLength to 5 instead of 10"), "{rejected}");
     assert_eq!(node.catalog.view(), before);
     let added = add(20).await.unwrap();
     assert_eq!(added.subscription_ids, [subscribed.subscription.unwrap().id]);
