@@ -32,9 +32,10 @@ impl Client {
         self.library().schemas().create_schema(self.library().request(request)).await.map(drop)
     }
 
+    /// Adds a version, even if it breaks a pinned subscription.
     pub async fn add_schema_version(&self, id: &str, document: &Value) -> Result<(), Status> {
         let (schema_id, document) = (id.into(), document.to_string());
-        let request = CreateSchemaVersionRequest { schema_id, document, ..Default::default() };
+        let request = CreateSchemaVersionRequest { schema_id, document, force: true, ..Default::default() };
         self.library().schemas().create_schema_version(self.library().request(request)).await.map(drop)
     }
 

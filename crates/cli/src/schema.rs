@@ -109,6 +109,9 @@ pub struct AddArguments {
     /// File with the JSON Schema document [default: stdin, if piped]
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
+    /// Add the version even if it could cause dead letters for pinned subscriptions
+    #[arg(long)]
+    force: bool,
 }
 
 #[derive(Args, Debug)]
@@ -183,6 +186,7 @@ async fn add_version(arguments: AddArguments, session: &Session) -> Result<(), F
     let request = v1::CreateSchemaVersionRequest {
         schema_id: arguments.id,
         document,
+        force: arguments.force,
         request_id: Client::request_id(),
     };
     let created = session

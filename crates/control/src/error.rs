@@ -35,6 +35,12 @@ pub enum ControlError {
     SchemaBusy(#[from] Busy),
     #[error("schema {id}: {why}")]
     Incompatible { id: String, why: IncompatibleVersions },
+    /// `version` is the oldest pinned version that could reject events.
+    #[error(
+        "the new version could cause dead letters for the pinned subscriptions {subscriptions}. Compared with version \
+         {version}, {why}: change the document, unpin the subscriptions, or add the version with force"
+    )]
+    BreaksPins { subscriptions: String, version: u32, why: IncompatibleVersions },
     /// The sink configuration is invalid. The field path is relative to the sink.
     #[error(transparent)]
     Sink(#[from] ConfigError),

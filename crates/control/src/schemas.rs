@@ -15,6 +15,9 @@ use crate::{
     list::{ListRequest, Listed},
 };
 
+/// The maximum number of subscriptions named in an error.
+const NAMED_SUBSCRIPTIONS_MAX: usize = 10;
+
 /// A new schema and the document of its first version.
 #[derive(Clone, Debug)]
 pub struct NewSchema {
@@ -40,7 +43,8 @@ impl Control {
         Ok(self.catalog.create_schema(tenant, &new.id, new.settings, &new.document).await?)
     }
 
-    /// Adds a version, or returns the latest version if it has the same document.
+    /// Adds a version, or returns the latest version if it has the same document. Unless `force` is set, it rejects a
+    /// version that could cause dead letters for a pinned subscription.
     ///
     /// # Errors
     /// Fails if the document is not a supported schema or violates the compatibility setting, the schema does not
@@ -50,6 +54,7 @@ impl Control {
         tenant: Tenant,
         id: &str,
         document: &str,
+        force: bool,
     ) -> Result<VersionedSchema, ControlError> {
         self.check_document(tenant, document).await?;
         let mut rounds = UpdateRounds::new("");
@@ -61,6 +66,9 @@ impl Control {
                     return VersionedSchema::of(stored, number);
                 }
                 self.check_compatibility(tenant, &stored, document).await?;
+                if !force {
+                    self.check_pins(tenant, &stored, document).await?;
+                }
             }
             // Retry if another version was added concurrently, because this document was not checked against it.
             let catalog = self.catalog.expecting(tenant, rounds.expected(&*stored)?);
@@ -166,6 +174,30 @@ impl Control {
         };
         let checked = self.schemas.compare(tenant.account(), schema.compatibility, latest, document).await?;
         checked.map_err(|why| ControlError::Incompatible { id: schema.id.clone(), why })
+    }
+
+    /// Checks that events of the new document can be converted to every pinned version.
+    async fn check_pins(&self, tenant: Tenant, schema: &Schema, document: &str) -> Result<(), ControlError> {
+        let pins = self.schema_pins(tenant, &schema.id)?;
+        let versions: BTreeSet<u32> = pins.values().flatten().copied().collect();
+        let (mut broken, mut first) = (BTreeSet::new(), None);
+        for number in versions {
+            let Some(pinned) = schema.version(number) else { continue };
+            let compared =
+                self.schemas.compare_pinned(tenant.account(), pinned.document.clone(), document).await?;
+            if let Err(why) = compared {
+                broken.insert(number);
+                first = first.or(Some((number, why)));
+            }
+        }
+        let Some((version, why)) = first else { return Ok(()) };
+        let affected = pins.iter().filter(|(_, versions)| !versions.is_disjoint(&broken));
+        let mut names: Vec<_> = affected.map(|(id, _)| id.to_string()).collect();
+        if names.len() > NAMED_SUBSCRIPTIONS_MAX {
+            let others = names.split_off(NAMED_SUBSCRIPTIONS_MAX).len();
+            names.push(format!("and {others} more"));
+        }
+        Err(ControlError::BreaksPins { subscriptions: names.join(", "), version, why })
     }
 
     /// Checks that the document is a supported schema.

@@ -23,7 +23,7 @@ pub use self::{
 pub(crate) use self::{
     history::FilterHistory,
     record::FilterRecord,
-    schema_pin::{PinnedEvent, check_pins},
+    schema_pin::{Conversion, PinnedEvent, check_pins},
 };
 
 /// A compiled filter.

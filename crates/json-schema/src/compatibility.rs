@@ -29,14 +29,36 @@ pub struct IncompatibleVersions {
 pub enum RejectingVersion {
     New,
     Latest,
+    /// The version that a subscription pins.
+    Pinned,
 }
 
 impl IncompatibleVersions {
-    /// Returns the error for two versions whose comparison under `rule` did not finish.
-    pub(crate) fn undecided(rule: Compatibility) -> Self {
-        let rejecting =
-            if rule == Compatibility::Forward { RejectingVersion::Latest } else { RejectingVersion::New };
+    /// Returns the error for two versions whose comparison did not finish.
+    pub(crate) fn undecided(requirement: Requirement) -> Self {
+        let rejecting = match requirement {
+            Requirement::Pin => RejectingVersion::Pinned,
+            Requirement::Rule(Compatibility::Forward) => RejectingVersion::Latest,
+            Requirement::Rule(_) => RejectingVersion::New,
+        };
         Self { rejecting, difference: None }
+    }
+}
+
+/// What a new version must satisfy with respect to an older one.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Requirement {
+    Rule(Compatibility),
+    /// The older version accepts the new version's data, once the properties that it does not allow are removed.
+    Pin,
+}
+
+impl Requirement {
+    pub(crate) fn check(self, old: &str, new: &str) -> Result<(), IncompatibleVersions> {
+        match self {
+            Self::Rule(rule) => check_compatibility(rule, old, new),
+            Self::Pin => check_direction(new, old, RejectingVersion::Pinned),
+        }
     }
 }
 
@@ -71,6 +93,7 @@ impl fmt::Display for IncompatibleVersions {
         let (rejecting, allowing) = match self.rejecting {
             RejectingVersion::New => ("the new version", "the latest one"),
             RejectingVersion::Latest => ("the latest version", "the new one"),
+            RejectingVersion::Pinned => ("the pinned version", "the new one"),
         };
         if !self.difference.as_ref().is_some_and(|difference| difference.is_certain) {
             f.write_str("cannot determine whether ")?;
@@ -97,7 +120,9 @@ fn check_direction(
     let (Ok(writer), Ok(reader)) = (parse(writer), parse(reader)) else {
         return Err(IncompatibleVersions { rejecting, difference: None });
     };
-    let Err(mut difference) = diff(&writer, &reader, false) else { return Ok(()) };
+    let Err(mut difference) = diff(&writer, &reader, rejecting == RejectingVersion::Pinned) else {
+        return Ok(());
+    };
     if !difference.is_certain {
         match includes_document(&reader, &writer) {
             Some(true) => return Ok(()),
@@ -282,6 +307,16 @@ mod tests {
             };
             assert!(!kept(&version(2), &version(5)).0, "{context}");
         }
+    }
+
+    #[test]
+    fn pin_tolerates_new_properties_but_not_new_values() {
+        let closed = |properties| with(object(properties), "additionalProperties", json!(false)).to_string();
+        let pinned = closed(json!({ "s": { "enum": ["paid"] } }));
+        Requirement::Pin.check(&pinned, &closed(json!({ "s": { "enum": ["paid"] }, "note": {} }))).unwrap();
+        let wider = closed(json!({ "s": { "enum": ["paid", "refunded"] } }));
+        let message = Requirement::Pin.check(&pinned, &wider).unwrap_err().to_string();
+        assert!(message.contains(r#"at /s, it does not allow the value "refunded""#), "{message}");
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod diff;
 mod document;
 mod error;
 mod linear;
+mod projection;
 mod scope;
 mod service;
 mod tree;
@@ -23,6 +24,7 @@ use serde_json::Value;
 pub use self::{
     compatibility::{IncompatibleVersions, RejectingVersion},
     error::{DataError, SchemaError, ValidationError, Violation},
+    projection::Projection,
     service::{PROGRAMS, SchemaService},
 };
 

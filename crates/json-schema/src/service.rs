@@ -9,14 +9,16 @@ use futures_util::future::join_all;
 use parking_lot::RwLock;
 
 use crate::{
-    compatibility::{IncompatibleVersions, check_compatibility},
+    compatibility::{IncompatibleVersions, Requirement},
     error::{DataError, SchemaError, ValidationError},
     linear::LinearSchema,
+    projection::{Projection, Projector},
     validator::CompiledSchema,
 };
 
 /// The programs that a sandbox must support in order to serve a [`SchemaService`].
-pub const PROGRAMS: &[ProgramKind] = &[ProgramKind::of::<CompiledSchema>(), ProgramKind::of::<Comparison>()];
+pub const PROGRAMS: &[ProgramKind] =
+    &[ProgramKind::of::<CompiledSchema>(), ProgramKind::of::<Projector>(), ProgramKind::of::<Comparison>()];
 
 /// The total size of its documents at which the cache is cleared.
 const CACHE_BYTES_MAX: usize = 4 << 20;
@@ -82,11 +84,32 @@ impl SchemaService {
         if rule == Compatibility::None {
             return Ok(Ok(()));
         }
-        let input = serde_json::to_vec(&(rule, new)).expect("a rule and a string can be encoded as JSON");
+        self.require(account, Requirement::Rule(rule), old, new).await
+    }
+
+    /// Checks that [`Self::project`] can convert all data of the document `new` to the document `pinned`.
+    pub async fn compare_pinned(
+        &self,
+        account: AccountId,
+        pinned: Arc<str>,
+        new: &str,
+    ) -> Result<Result<(), IncompatibleVersions>, Busy> {
+        self.require(account, Requirement::Pin, pinned, new).await
+    }
+
+    async fn require(
+        &self,
+        account: AccountId,
+        requirement: Requirement,
+        old: Arc<str>,
+        new: &str,
+    ) -> Result<Result<(), IncompatibleVersions>, Busy> {
+        let input =
+            serde_json::to_vec(&(requirement, new)).expect("a rule and a string can be encoded as JSON");
         match self.sandbox.run::<Comparison>(account, &Source::new(old), &[&input]).await.remove(0) {
             Ok(result) => Ok(result),
             Err(Failure::Busy(busy)) => Err(busy),
-            Err(_) => Ok(Err(IncompatibleVersions::undecided(rule))),
+            Err(_) => Ok(Err(IncompatibleVersions::undecided(requirement))),
         }
     }
 
@@ -96,7 +119,30 @@ impl SchemaService {
         account: AccountId,
         events: &[(&Arc<str>, Data<'_>)],
     ) -> Vec<Result<(), ValidationError>> {
-        let mut results = vec![Ok(()); events.len()];
+        self.evaluate::<CompiledSchema, ()>(account, events).await
+    }
+
+    /// Like [`Self::validate`], but also accepts data that is valid without the properties that the schema does not
+    /// allow, and returns what to remove.
+    pub async fn project(
+        &self,
+        account: AccountId,
+        events: &[(&Arc<str>, Data<'_>)],
+    ) -> Vec<Result<Projection, ValidationError>> {
+        self.evaluate::<Projector, Projection>(account, events).await
+    }
+
+    /// Runs `P` on each event, except that data that the fast path accepts gets the default output.
+    async fn evaluate<P, T>(
+        &self,
+        account: AccountId,
+        events: &[(&Arc<str>, Data<'_>)],
+    ) -> Vec<Result<T, ValidationError>>
+    where
+        P: Program<Error = SchemaError, Output = Result<T, DataError>>,
+        T: Clone + Default,
+    {
+        let mut results = vec![Ok(T::default()); events.len()];
         let mut jobs = Vec::new();
         let mut budget = Budget::default();
         for group in group_by_document(events) {
@@ -116,9 +162,7 @@ impl SchemaService {
             }
             if !inputs.is_empty() {
                 let source = schema.source.clone();
-                jobs.push(async move {
-                    (indexes, self.sandbox.run::<CompiledSchema>(account, &source, &inputs).await)
-                });
+                jobs.push(async move { (indexes, self.sandbox.run::<P>(account, &source, &inputs).await) });
             }
         }
         // The jobs wait concurrently, so that the sandbox's timeout bounds the whole call.
@@ -212,8 +256,8 @@ impl Program for Comparison {
     }
 
     fn run(&self, input: &[u8]) -> Self::Output {
-        let (rule, new): (Compatibility, String) =
-            serde_json::from_slice(input).expect("`SchemaService::compare` encoded the input");
-        check_compatibility(rule, &self.0, &new)
+        let (requirement, new): (Requirement, String) =
+            serde_json::from_slice(input).expect("`SchemaService::require` encoded the input");
+        requirement.check(&self.0, &new)
     }
 }

@@ -18,6 +18,12 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct CompiledSchema(Validator<Borrowed>);
 
+impl CompiledSchema {
+    pub(crate) fn validator(&self) -> &Validator<Borrowed> {
+        &self.0
+    }
+}
+
 impl Program for CompiledSchema {
     const NAME: &'static str = "validate";
     type Error = SchemaError;

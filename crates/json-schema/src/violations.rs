@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The library collects the errors of every alternative, so their number grows exponentially with a recursive schema.
-const ERRORS_MAX: usize = 10_000;
+pub(crate) const ERRORS_MAX: usize = 10_000;
 
 /// Returns one to [`VIOLATIONS_MAX`] violations for data that is invalid.
 pub(crate) fn violations(validator: &Validator<Borrowed>, data: &Tree<'_>) -> Vec<Violation> {

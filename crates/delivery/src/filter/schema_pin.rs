@@ -2,7 +2,8 @@
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
-use fanfare_json_schema::{SchemaService, ValidationError, dataschema_uri, parse_dataschema};
+use bytes::Bytes;
+use fanfare_json_schema::{Projection, SchemaService, ValidationError, dataschema_uri, parse_dataschema};
 use fanfare_model::{AccountId, Data, Event, Timestamp, is_json_content};
 use tokio::time::sleep;
 
@@ -25,9 +26,51 @@ pub(crate) struct PinnedEvent<'a> {
     pub(crate) append_time: Timestamp,
 }
 
-/// The `dataschema` to deliver an event with, or `None` if it already names the pinned version. The error is a one-line
-/// message, which includes the JSON pointer if the data is invalid.
-pub(crate) type PinResult = Result<Option<Arc<str>>, String>;
+/// The conversion of an event, or `None` if it already has the pinned version. The error is a one-line message, which
+/// includes the JSON pointer if the data is invalid.
+pub(crate) type PinResult = Result<Option<Arc<Conversion>>, String>;
+
+/// The changes that give an event the pinned version. They are applied for each attempt, so that the window holds only
+/// the stored event, which a dead letter needs.
+#[derive(Debug)]
+pub(crate) struct Conversion {
+    pub(crate) dataschema: Arc<str>,
+    projection: Projection,
+}
+
+impl Conversion {
+    /// Returns the encoded event without the properties that the pinned version does not allow.
+    pub(crate) fn apply(&self, event: &Bytes) -> Bytes {
+        if self.projection.is_empty() {
+            return event.clone();
+        }
+        let data = match Event::parse(event).map(|event| event.data) {
+            Ok(Data::Text(text)) => text.as_bytes(),
+            Ok(Data::Binary(bytes)) => bytes,
+            Ok(Data::None | Data::Proto(_)) | Err(_) => {
+                unreachable!("the projection was computed from JSON data")
+            }
+        };
+        let start = data.as_ptr().addr() - event.as_ptr().addr();
+        // The data follows its length, a varint in which every byte but the last has the high bit set.
+        let length_bytes = 1 + event[..start - 1].iter().rev().take_while(|byte| **byte >= 0x80).count();
+        let projected = self.projection.apply(data);
+        let length = varint(projected.len());
+        let parts: [&[u8]; 4] =
+            [&event[..start - length_bytes], &length, &projected, &event[start + data.len()..]];
+        Bytes::from(parts.concat())
+    }
+}
+
+fn varint(mut value: usize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while value >= 0x80 {
+        bytes.push(value.to_le_bytes()[0] | 0x80);
+        value >>= 7;
+    }
+    bytes.push(value.to_le_bytes()[0]);
+    bytes
+}
 
 impl SchemaPin {
     pub(crate) fn new(schema_id: &str, version: u32, document: Arc<str>) -> Self {
@@ -81,18 +124,21 @@ pub(crate) async fn check_pins(
             ControlFlow::Break(result) => result,
             ControlFlow::Continue(data) => {
                 pending.push((index, data));
-                Ok(Some(event.pin.uri.clone()))
+                Ok(None)
             }
         });
     }
     while !pending.is_empty() {
         let batch: Vec<_> =
             pending.iter().map(|&(index, data)| (&events[index].pin.document, data)).collect();
-        let validated = schemas.validate(account, &batch).await;
+        let validated = schemas.project(account, &batch).await;
         let mut delay = Duration::ZERO;
         for ((index, data), result) in std::mem::take(&mut pending).into_iter().zip(validated) {
             match result {
-                Ok(()) => {}
+                Ok(projection) => {
+                    let dataschema = events[index].pin.uri.clone();
+                    results[index] = Ok(Some(Arc::new(Conversion { dataschema, projection })));
+                }
                 Err(ValidationError::Data(problem)) => {
                     results[index] = Err(events[index].pin.rejection(problem))
                 }
@@ -110,4 +156,33 @@ pub(crate) async fn check_pins(
         }
     }
     results
+}
+
+#[cfg(test)]
+mod tests {
+    use fanfare_environment::Environment;
+
+    use super::*;
+
+    fn event(data: &str) -> Bytes {
+        let field = |number: u8, value: &str| {
+            [vec![(number << 3) | 2], varint(value.len()), value.as_bytes().to_vec()].concat()
+        };
+        Bytes::from(
+            [field(1, "1"), field(2, "/test"), field(7, data), field(3, "1.0"), field(4, "order")].concat(),
+        )
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn newer_event_is_converted_to_the_pinned_version() {
+        let pin =
+            SchemaPin::new("order", 1, r#"{"properties":{"n":{}},"additionalProperties":false}"#.into());
+        let stored = event(&format!(r#"{{"note":"{}","n":1.50}}"#, "x".repeat(200)));
+        let events = [PinnedEvent { pin: &pin, bytes: &stored, append_time: Timestamp(0) }];
+        let schemas = SchemaService::in_process(Environment::system());
+        let mut results = check_pins(&schemas, AccountId::from_bytes([1; 16]), &events).await;
+        let conversion = results.remove(0).unwrap().unwrap();
+        assert_eq!(&*conversion.dataschema, "urn:fanfare:schema:order:1");
+        assert_eq!(conversion.apply(&stored), event(r#"{"n":1.50}"#));
+    }
 }

@@ -128,7 +128,7 @@ impl DeadLetterSender<'_> {
         }
         let filter = Filter::new(&FilterRecord::of(subscription), subscription, &target.account);
         let pin = filter.match_type(Event::type_of(&dead_letter.event).unwrap_or_default()).flatten();
-        let dataschema = match pin {
+        let conversion = match pin {
             Some(pin) => {
                 let event =
                     PinnedEvent { pin, bytes: &dead_letter.event, append_time: dead_letter.append_time };
@@ -136,13 +136,14 @@ impl DeadLetterSender<'_> {
             }
             None => None,
         };
+        let (event, conversion) = (&dead_letter.event, conversion.as_deref());
         Ok(Delivery {
-            bytes: dead_letter.event.clone(),
+            bytes: conversion.map_or_else(|| event.clone(), |conversion| conversion.apply(event)),
             offset: dead_letter.offset,
             partition: dead_letter.partition,
             key: stored.key,
             append_time: dead_letter.append_time,
-            dataschema,
+            dataschema: conversion.map(|conversion| conversion.dataschema.clone()),
         })
     }
 

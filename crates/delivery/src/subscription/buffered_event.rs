@@ -6,7 +6,7 @@ use bytes::Bytes;
 use fanfare_model::{KeyHash, Offset, Timestamp};
 use fanfare_partition::Reason;
 
-use crate::filter::SchemaPin;
+use crate::filter::{Conversion, SchemaPin};
 
 /// Events below this size are always copied, because the copy is cheap.
 const COPIED_BYTES: usize = 64 << 10;
@@ -40,8 +40,8 @@ pub(crate) enum SchemaCheck {
     /// Not checked yet. The check runs outside locks before the first attempt. Without a pin, it only looks for a dead
     /// letter written by an earlier leader.
     Unchecked(Option<Arc<SchemaPin>>),
-    /// The event is delivered with this `dataschema`, or with its own.
-    Passed(Option<Arc<str>>),
+    /// The event is delivered after this conversion, or as it is stored.
+    Passed(Option<Arc<Conversion>>),
     /// The check failed for the given reason, so the event must not be delivered.
     Failed(Arc<str>),
     /// An earlier leader wrote the event's dead letter but did not replicate the settlement.

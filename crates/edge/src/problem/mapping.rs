@@ -120,6 +120,9 @@ impl From<ControlError> for Problem {
             }
             ControlError::Document(problem) => from_schema_error(&problem),
             ControlError::SchemaBusy(busy) => Self::overloaded(error.to_string(), busy.retry_after()),
+            ControlError::BreaksPins { .. } => {
+                Self::request(Condition::SchemaIncompatible, "document", error.to_string())
+            }
             ControlError::Incompatible { .. } => {
                 let message = format!(
                     "{error}: change the document, create a separate schema, or change this schema's \

@@ -74,19 +74,19 @@ impl ReadResult {
 }
 
 pub(super) fn delivery(event: &BufferedEvent, partition: u16) -> Delivery {
-    let dataschema = match &event.schema {
-        SchemaCheck::Passed(dataschema) => dataschema.clone(),
+    let conversion = match &event.schema {
+        SchemaCheck::Passed(conversion) => conversion.as_deref(),
         SchemaCheck::Unchecked(_) | SchemaCheck::Failed(_) | SchemaCheck::DeadLettered(_) => {
             unreachable!("an event is attempted only after its schema was checked")
         }
     };
     Delivery {
-        bytes: event.bytes.clone(),
+        bytes: conversion.map_or_else(|| event.bytes.clone(), |conversion| conversion.apply(&event.bytes)),
         offset: event.offset,
         partition,
         key: event.key,
         append_time: event.append_time,
-        dataschema,
+        dataschema: conversion.map(|conversion| conversion.dataschema.clone()),
     }
 }
 

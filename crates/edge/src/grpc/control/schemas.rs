@@ -35,8 +35,8 @@ impl v1::schema_service_server::SchemaService for ControlServices {
     ) -> Result<Response<v1::CreateSchemaVersionResponse>, Status> {
         let (tenant, request) = open(request)?;
         let control = self.once(tenant, &request);
-        let v1::CreateSchemaVersionRequest { schema_id, document, .. } = request;
-        let created = control.create_schema_version(tenant, &schema_id, &document).await;
+        let v1::CreateSchemaVersionRequest { schema_id, document, force, .. } = request;
+        let created = control.create_schema_version(tenant, &schema_id, &document, force).await;
         let version = Some(with_document(&created.map_err(Problem::from)?));
         let pins = self.control.schema_pins(tenant, &schema_id).map_err(Problem::from)?;
         let subscription_ids = pins.keys().take(SUBSCRIPTION_IDS_MAX).map(ToString::to_string).collect();

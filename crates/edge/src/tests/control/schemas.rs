@@ -66,24 +66,26 @@ async fn incompatible_version_is_rejected_with_the_change() {
     let request = CreateSubscriptionRequest { subscription, ..Default::default() };
     let subscribed = rpc(caller.subscriptions.clone().create_subscription(request)).await.unwrap();
 
-    let add = async |max| {
+    let add = async |max, force| {
         let (schema_id, document) = ("Order".to_owned(), document(max));
-        let request = CreateSchemaVersionRequest { schema_id, document, ..Default::default() };
+        let request = CreateSchemaVersionRequest { schema_id, document, force, ..Default::default() };
         rpc(caller.schemas.clone().create_schema_version(request)).await
     };
     let before = node.catalog.view();
-    let rejected = add(5).await.unwrap_err();
+    let rejected = add(5, true).await.unwrap_err();
     assert_eq!(summary(&rejected), (Code::FailedPrecondition, "SCHEMA_INCOMPATIBLE".to_owned()));
     assert!(rejected.message().contains("sets maxLength to 5 instead of 10"), "{rejected}");
     assert_eq!(node.catalog.view(), before);
-    let added = add(20).await.unwrap();
-    assert_eq!(added.subscription_ids, [subscribed.subscription.unwrap().id]);
+    let pinned = subscribed.subscription.unwrap().id;
+    let breaking = add(20, false).await.unwrap_err();
+    assert!(breaking.message().contains(&pinned), "{breaking}");
+    assert_eq!(add(20, true).await.unwrap().subscription_ids, [pinned]);
 
     let schema = Schema { id: "Order".to_owned(), compatibility: 4, ..Schema::default() };
     let update = |schema| UpdateSchemaRequest { schema: Some(schema), update_mask: None };
     let updated = rpc(caller.schemas.clone().update_schema(update(schema.clone()))).await.unwrap();
     assert_eq!(updated.schema.unwrap().compatibility(), Compatibility::None);
-    add(5).await.expect("compatibility is no longer checked");
+    add(5, false).await.expect("compatibility is no longer checked");
     let unknown =
         rpc(caller.schemas.clone().update_schema(update(Schema { compatibility: 9, ..schema }))).await;
     assert_eq!(summary(&unknown.unwrap_err()).1, "REQUEST_INVALID");
