@@ -88,7 +88,7 @@ class Features(unittest.TestCase):
         subscription = self.subscribe(sink, "--subaccounts")
         first, key = self.tenant("first", "--parent", self.account)
         self.publish("a", key=key)
-        self.fanfare("account", "delete", first)
+        self.fanfare("account", "delete", first, "--yes")
         self.node.fail_over()
         self.publish("b", key=self.tenant("second", "--parent", self.account)[1])
         self.assertCountEqual(self.received(receiver, subscription, 2), ["a", "b"])

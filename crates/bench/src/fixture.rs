@@ -160,7 +160,11 @@ pub(crate) fn interrupted() -> Error {
 async fn remove(client: &Client, created: &Created) -> Result<(), Status> {
     match created {
         Created::Account(id) => {
-            let request = client.request(v1::DeleteAccountRequest { id: id.clone() });
+            let request = client.request(v1::DeleteAccountRequest {
+                id: id.clone(),
+                discard_pending: true,
+                dry_run: false,
+            });
             client.accounts().delete_account(request).await.map(drop)
         }
         Created::Schema(id) => {

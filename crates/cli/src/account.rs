@@ -14,7 +14,7 @@ use crate::{
     output::OutputRecord,
     page::Limit,
     session::Session,
-    terminal::print_status,
+    terminal::{count, print_status},
 };
 
 /// Account commands. Operators can manage any account, and admins can manage their own subaccounts.
@@ -35,6 +35,9 @@ pub enum AccountCommand {
     Delete {
         /// Account name or ID
         id: String,
+        /// Confirm the deletion; without this flag, the command only shows what would be discarded
+        #[arg(long)]
+        yes: bool,
     },
     /// Show an account
     Get {
@@ -59,7 +62,8 @@ impl OutputRecord for v1::Account {
 pub(crate) async fn run(command: AccountCommand, session: &Session) -> Result<(), Failure> {
     match command {
         AccountCommand::Create { name, parent } => create(name, parent, session).await,
-        AccountCommand::Delete { id } => delete(id, session).await,
+        AccountCommand::Delete { id, yes: false } => request_confirmation(id, session).await,
+        AccountCommand::Delete { id, yes: true } => delete(id, session).await,
         AccountCommand::Get { id } => get(id, session).await,
         AccountCommand::List(limit) => list(&limit, session).await,
         AccountCommand::Limits(arguments) => limits::run(arguments, session).await,
@@ -81,9 +85,26 @@ async fn create(name: String, parent_id: String, session: &Session) -> Result<()
     Ok(())
 }
 
+/// Fails with a summary of what deleting the account would discard.
+async fn request_confirmation(id: String, session: &Session) -> Result<(), Failure> {
+    let attempted = format!("delete account {id}");
+    let request = v1::DeleteAccountRequest { id: id.clone(), discard_pending: false, dry_run: true };
+    let found = session
+        .call(&attempted, async |client| client.accounts().delete_account(client.request(request)).await)
+        .await?;
+    let contents = found.contents.ok_or_else(|| Failure::incomplete(&attempted))?;
+    let message = format!(
+        "deleting account {id} requires confirmation ({}, {} and {} would be discarded)",
+        count(contents.sinks, "sink"),
+        count(contents.subscriptions, "subscription"),
+        count(contents.pending_events, "pending event")
+    );
+    Err(Failure::usage(message, "add --yes to delete it"))
+}
+
 async fn delete(id: String, session: &Session) -> Result<(), Failure> {
     let attempted = format!("delete account {id}");
-    let request = v1::DeleteAccountRequest { id: id.clone() };
+    let request = v1::DeleteAccountRequest { id: id.clone(), discard_pending: true, dry_run: false };
     let deleted = session
         .call(&attempted, async |client| client.accounts().delete_account(client.request(request)).await)
         .await?;

@@ -274,6 +274,7 @@ fn next_step(code: Code, reason: &str) -> &'static str {
         ("ETAG_MISMATCH", _) | (_, Code::Aborted) => {
             "the resource was changed concurrently; review it and try again"
         }
+        ("EVENTS_PENDING", _) => "wait until they are delivered, or add --yes to discard them",
         ("EVENT_TOO_LARGE", _) => "store the large data elsewhere and publish a reference to it",
         ("NO_LEADER", _) => {
             "try again shortly; publishing with the same --id and --source does not create a duplicate"

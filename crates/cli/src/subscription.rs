@@ -48,7 +48,7 @@ pub enum SubscriptionCommand {
         /// Subscription name or ID
         id: String,
     },
-    /// Replay or skip events by moving to another position; pending events are cancelled
+    /// Replay or skip events by moving to another position
     Seek(SeekArguments),
     /// Show how many events were delivered, dead-lettered or are still pending
     Stats {
@@ -88,6 +88,9 @@ pub struct SeekArguments {
     /// Where to start: latest, earliest, an age such as 1h, an RFC 3339 time, or PARTITION@OFFSET
     #[arg(long, value_name = "START")]
     from: StartArgument,
+    /// Discard any pending events before the new position; without this flag, the command fails if there are any
+    #[arg(long)]
+    yes: bool,
 }
 
 /// An event type and its schema version.
@@ -233,10 +236,11 @@ async fn resume(id: String, session: &Session) -> Result<(), Failure> {
 }
 
 async fn seek(arguments: SeekArguments, session: &Session) -> Result<(), Failure> {
-    let SeekArguments { id, from } = arguments;
+    let SeekArguments { id, from, yes } = arguments;
     let attempted = format!("seek subscription {id}");
     let (etag, request_id) = (String::new(), Client::request_id());
-    let request = v1::SeekSubscriptionRequest { id, start: Some(from.0), etag, request_id };
+    let request =
+        v1::SeekSubscriptionRequest { id, start: Some(from.0), etag, request_id, discard_pending: yes };
     let sought = session
         .call_with_retry(&attempted, async |client| {
             client.subscriptions().seek_subscription(client.request(request.clone())).await

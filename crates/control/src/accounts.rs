@@ -11,6 +11,15 @@ use crate::{
     list::{ListRequest, Listed},
 };
 
+/// A summary of what deleting an account would discard.
+#[derive(Clone, Copy, Debug)]
+pub struct AccountContents {
+    pub sinks: usize,
+    pub subscriptions: usize,
+    /// The sum over all subscriptions.
+    pub pending_events: u64,
+}
+
 impl Control {
     /// Creates an account, or a subaccount of `parent_id`. Admins always create subaccounts of their own account, and
     /// may omit `parent_id`.
@@ -39,14 +48,53 @@ impl Control {
     ///
     /// # Errors
     /// Fails if the account is not accessible, is the tenant's own, has subaccounts or a valid operator key, or owns
-    /// the system types.
-    pub async fn delete_account(&self, tenant: Tenant, id: &str) -> Result<(), ControlError> {
+    /// the system types. Unless `discard_pending` is set, also fails if it has pending events.
+    pub async fn delete_account(
+        &self,
+        tenant: Tenant,
+        id: &str,
+        discard_pending: bool,
+    ) -> Result<(), ControlError> {
+        let account = self.other_account_id(tenant, id)?;
+        if !discard_pending {
+            let pending = self.account_contents(tenant, id).await?.pending_events;
+            if pending > 0 {
+                return Err(ControlError::EventsPending { pending });
+            }
+        }
+        Ok(self.catalog.by(tenant).delete_account(account).await?)
+    }
+
+    /// Returns what [`Self::delete_account`] would discard.
+    ///
+    /// # Errors
+    /// Fails if the account is not accessible or is the tenant's own, or if its events cannot be counted.
+    pub async fn account_contents(&self, tenant: Tenant, id: &str) -> Result<AccountContents, ControlError> {
+        let id = self.other_account_id(tenant, id)?;
+        let account = self.catalog.view().account(id).cloned().ok_or_else(|| unknown(id))?;
+        if !account.subscriptions.is_empty() {
+            self.queries().ensure_linearizable(id).await?;
+            self.check_outcomes(id)?;
+        }
+        let mut pending_events = 0;
+        for subscription in account.subscriptions.keys() {
+            pending_events += self.queries().stats(id, *subscription)?.map_or(0, |stats| stats.pending);
+        }
+        Ok(AccountContents {
+            sinks: account.sinks.len(),
+            subscriptions: account.subscriptions.len(),
+            pending_events,
+        })
+    }
+
+    /// Resolves the ID or name of an accessible account other than the tenant's own.
+    fn other_account_id(&self, tenant: Tenant, id: &str) -> Result<AccountId, ControlError> {
         let id = self.account_id(tenant, "id", id)?;
         if id == tenant.account() {
             let problem = "is the caller's own account: use a key from another account to delete it";
             return Err(FieldViolation::new("id", problem).into());
         }
-        Ok(self.catalog.by(tenant).delete_account(id).await?)
+        Ok(id)
     }
 
     /// # Errors

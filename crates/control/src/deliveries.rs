@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::Bound};
 
 use fanfare_catalog::{ChangeError, ObjectKind, Tenant};
-use fanfare_model::{SinkId, SubscriptionId};
+use fanfare_model::{AccountId, SinkId, SubscriptionId};
 use fanfare_query::SubscriptionStats;
 
 use crate::{
@@ -28,7 +28,7 @@ impl Control {
     /// Fails if the subscription does not exist, or if one of the account's partitions is corrupt or on another node.
     pub fn subscription_stats(&self, tenant: Tenant, id: &str) -> Result<SubscriptionStats, ControlError> {
         let id = self.subscription_id(tenant, "id", id)?;
-        self.check_outcomes(tenant)?;
+        self.check_outcomes(tenant.account())?;
         let unknown = || ChangeError::NotFound { kind: ObjectKind::Subscription, name: id.to_string() };
         Ok(self.queries().stats(tenant.account(), id)?.ok_or_else(unknown)?)
     }
@@ -62,7 +62,7 @@ impl Control {
         tenant: Tenant,
         request: &ListRequest<SubscriptionId>,
     ) -> Result<Listed<(SubscriptionId, SubscriptionStats), SubscriptionId>, ControlError> {
-        self.check_outcomes(tenant)?;
+        self.check_outcomes(tenant.account())?;
         let mut ids: BTreeSet<_> = self.account(tenant)?.subscriptions.keys().copied().collect();
         ids.extend(self.queries().deleted_subscriptions(tenant.account()));
         let mut found = Vec::new();
@@ -78,8 +78,9 @@ impl Control {
         Ok(request.page(found.into_iter()))
     }
 
-    fn check_outcomes(&self, tenant: Tenant) -> Result<(), ControlError> {
-        match self.queries().damage(tenant.account()) {
+    /// Fails if one of the account's partitions is corrupt, because its events cannot be counted.
+    pub(crate) fn check_outcomes(&self, account: AccountId) -> Result<(), ControlError> {
+        match self.queries().damage(account) {
             Some(damage) => Err(ControlError::Damaged { damage, consequence: Unreadable::OutcomesUnknown }),
             None => Ok(()),
         }

@@ -54,6 +54,9 @@ pub enum ControlError {
         "a redrive or purge is already running for subscription {subscription}, or the account has too many running"
     )]
     RedriveRejected { subscription: SubscriptionId },
+    /// The request would discard pending events, and the caller did not allow that.
+    #[error("this would discard pending events (up to {pending}), which would never be delivered")]
+    EventsPending { pending: u64 },
     /// The request needs a partition on another node.
     #[error("{0}: retry")]
     NotHere(#[from] RouteError),

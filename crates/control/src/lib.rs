@@ -45,6 +45,7 @@ pub use fanfare_sinks::{
 };
 
 pub use self::{
+    accounts::AccountContents,
     activity::{ActivityRequest, RouteFilter},
     api_keys::{ApiKeySettings, CreatedApiKey},
     authenticator::Authenticator,

@@ -233,18 +233,36 @@ impl Control {
     /// Restarts a subscription at `start`, to replay or skip events. Cancels pending deliveries.
     ///
     /// # Errors
-    /// Fails like [`Self::delete_subscription`], or if `start` is outside the retained log.
+    /// Fails like [`Self::delete_subscription`], or if `start` is outside the retained log. Unless `discard_pending`
+    /// is set, also fails if pending events precede `start`.
     pub async fn seek_subscription(
         &self,
         tenant: Tenant,
         id: &str,
         start: StartAt,
         etag: &str,
+        discard_pending: bool,
     ) -> Result<SubscriptionStatus, ControlError> {
         let stored = self.stored_subscription(tenant, self.subscription_id(tenant, "id", id)?)?;
         self.check_start(tenant, &start, stored.includes_subaccounts).await?;
         let catalog = self.catalog_at(tenant, etag, &*stored)?;
+        if !discard_pending && !self.catalog.is_repeat() {
+            self.check_nothing_skipped(tenant, stored.id, &start).await?;
+        }
         Ok(self.in_effect(catalog.seek_subscription(tenant, stored.id, start).await?).await)
+    }
+
+    /// Fails if a seek to `start` would skip pending events.
+    async fn check_nothing_skipped(
+        &self,
+        tenant: Tenant,
+        id: SubscriptionId,
+        start: &StartAt,
+    ) -> Result<(), ControlError> {
+        self.ensure_stats_linearizable(tenant).await?;
+        let stats = self.subscription_stats(tenant, &id.to_string())?;
+        let pending = self.queries().pending_before(&stats, id, start).await.map_err(ControlError::Start)?;
+        if pending > 0 { Err(ControlError::EventsPending { pending }) } else { Ok(()) }
     }
 
     /// Returns the subscription's status once its partitions have applied the change, or after a timeout.

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fanfare_cluster::RouteError;
 use fanfare_delivery::{AttachedFilters, LiveState};
-use fanfare_model::{AccountId, Offset, PartitionId, SinkId, Subscription, SubscriptionId, Timestamp};
-use fanfare_partition::{Counters, OutageReason, Outcome, Partition, Reason, Role};
+use fanfare_model::{
+    AccountId, Offset, PartitionId, SinkId, StartAt, Subscription, SubscriptionId, Timestamp,
+};
+use fanfare_partition::{Counters, OutageReason, Outcome, Partition, ReadError, Reason, Role};
 
 use super::queries::Queries;
 
@@ -202,6 +204,34 @@ impl Queries<'_> {
                 stats.times.add_pending(&partition, append_time);
             }
         }
+    }
+
+    /// Returns an upper bound on the number of pending events that a seek to `start` would skip: all pending events of
+    /// each partition in which the oldest one precedes the new position.
+    ///
+    /// # Errors
+    /// Fails if a partition cannot resolve `start`.
+    pub async fn pending_before(
+        &self,
+        stats: &SubscriptionStats,
+        id: SubscriptionId,
+        start: &StartAt,
+    ) -> Result<u64, ReadError> {
+        let mut skipped = 0;
+        for &(index, _, pending, frontier) in &stats.partitions {
+            if pending == 0 || *start == StartAt::Earliest {
+                continue;
+            }
+            if let Ok(partition) = self.directory.local(PartitionId::events(index)) {
+                // Without a replicated cursor, the pending events were matched after the frontier.
+                let oldest = oldest_pending(&partition, id).unwrap_or(frontier);
+                if partition.offset_of(start).await? <= oldest {
+                    continue;
+                }
+            }
+            skipped += pending;
+        }
+        Ok(skipped)
     }
 
     /// Returns the account's deleted subscriptions that may still have statistics.

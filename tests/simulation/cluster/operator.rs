@@ -63,8 +63,13 @@ impl Cluster {
         loop {
             if let Some(incarnation) = self.any_member().running() {
                 let start = StartAt::Offsets(BTreeMap::from([(account.partition, Offset(offset))]));
-                let seek =
-                    incarnation.node.control.seek_subscription(account.tenant, &subscription.id, start, "");
+                let seek = incarnation.node.control.seek_subscription(
+                    account.tenant,
+                    &subscription.id,
+                    start,
+                    "",
+                    true,
+                );
                 if matches!(timeout(CALL_TIMEOUT, seek).await, Ok(Ok(_))) && !incarnation.power.is_off() {
                     return world.count("a subscription was moved by a seek");
                 }

@@ -156,6 +156,9 @@ impl From<ControlError> for Problem {
                 Self::new(Condition::InUse { kind: "dead letters" }, message.clone())
                     .with_detail(Detail::Precondition { subject, description: message })
             }
+            ControlError::EventsPending { pending } => {
+                Self::new(Condition::EventsPending, error.to_string()).with_metadata("pending", pending)
+            }
             ControlError::NotHere(error) => Self::new(Condition::NoLeader, format!("{error}: retry")),
             ControlError::Start(error) => from_read_error(&error),
             ControlError::Damaged { damage, consequence } => from_damage(&damage, consequence),

@@ -89,6 +89,8 @@ pub enum Condition {
         /// The resource kind in the plural, such as `sinks`.
         kind: &'static str,
     },
+    /// The change would discard pending events. Wait until they are delivered, or set `discard_pending`.
+    EventsPending,
     /// The change would leave no valid operator key. Create another operator key first.
     LastOperatorKey,
     /// The change would leave every node drained. Undrain another node first.
@@ -195,6 +197,7 @@ impl Condition {
             Self::InUse { kind } => for_kind(kind, "IN_USE", FailedPrecondition, 409),
             // Unlike a rate limit, this fails until something is deleted, so a retry does not help.
             Self::Limit { kind } => for_kind(kind, "LIMIT", ResourceExhausted, 409),
+            Self::EventsPending => fixed("EVENTS_PENDING", FailedPrecondition, 409, NEVER),
             Self::LastOperatorKey => fixed("LAST_OPERATOR_KEY", FailedPrecondition, 409, NEVER),
             Self::LastUndrainedNode => fixed("LAST_UNDRAINED_NODE", FailedPrecondition, 409, NEVER),
             Self::NodeNotReady => fixed("NODE_NOT_READY", FailedPrecondition, 409, NEVER),
@@ -296,6 +299,7 @@ mod tests {
         Condition::Exists { kind: "schema" },
         Condition::InUse { kind: "sink" },
         Condition::Limit { kind: "event types" },
+        Condition::EventsPending,
         Condition::LastOperatorKey,
         Condition::LastUndrainedNode,
         Condition::NodeNotReady,

@@ -25,9 +25,18 @@ impl v1::account_service_server::AccountService for ControlServices {
         &self,
         request: Request<v1::DeleteAccountRequest>,
     ) -> Result<Response<v1::DeleteAccountResponse>, Status> {
-        let (tenant, request) = open(request)?;
-        self.control.delete_account(tenant, &request.id).await.map_err(Problem::from)?;
-        Ok(Response::new(v1::DeleteAccountResponse {}))
+        let (tenant, v1::DeleteAccountRequest { id, discard_pending, dry_run }) = open(request)?;
+        if dry_run {
+            let contents = self.control.account_contents(tenant, &id).await.map_err(Problem::from)?;
+            let contents = Some(v1::AccountContents {
+                sinks: contents.sinks as u64,
+                subscriptions: contents.subscriptions as u64,
+                pending_events: contents.pending_events,
+            });
+            return Ok(Response::new(v1::DeleteAccountResponse { contents }));
+        }
+        self.control.delete_account(tenant, &id, discard_pending).await.map_err(Problem::from)?;
+        Ok(Response::new(v1::DeleteAccountResponse { contents: None }))
     }
 
     async fn get_account(

@@ -108,9 +108,9 @@ impl v1::subscription_service_server::SubscriptionService for ControlServices {
     ) -> Result<Response<v1::SeekSubscriptionResponse>, Status> {
         let (tenant, request) = open(request)?;
         let control = self.once(tenant, &request);
-        let v1::SeekSubscriptionRequest { id, start, etag, .. } = request;
+        let v1::SeekSubscriptionRequest { id, start, etag, discard_pending, .. } = request;
         let start = start_from_api(Some(required("start", start)?))?;
-        let sought = control.seek_subscription(tenant, &id, start, &etag).await;
+        let sought = control.seek_subscription(tenant, &id, start, &etag, discard_pending).await;
         let subscription = Some(to_message(&sought.map_err(Problem::from)?));
         Ok(Response::new(v1::SeekSubscriptionResponse { subscription }))
     }

@@ -65,7 +65,9 @@ async fn admin_can_access_own_account_and_subaccounts() {
             rpc(caller.clone().get_account_limits(GetAccountLimitsRequest { account_id: id() }))
                 .await
                 .map(drop),
-            rpc(caller.clone().delete_account(DeleteAccountRequest { id: id() })).await.map(drop),
+            rpc(caller.clone().delete_account(DeleteAccountRequest { id: id(), ..Default::default() }))
+                .await
+                .map(drop),
             create(caller, "new", foreign).await.map(drop),
             key_of(&node, key, foreign).await.map(drop),
         ];
@@ -105,7 +107,9 @@ async fn deleted_account_is_no_longer_accessible() {
     let key = key_of(&node, &acme.key, &eu.id).await.unwrap();
 
     let delete = async |id: &str| {
-        rpc(own.clone().delete_account(DeleteAccountRequest { id: id.to_owned() })).await.map(drop)
+        rpc(own.clone().delete_account(DeleteAccountRequest { id: id.to_owned(), ..Default::default() }))
+            .await
+            .map(drop)
     };
     let itself = delete(&parent).await.unwrap_err();
     assert_eq!((itself.code(), itself.message().contains("another account")), (Code::InvalidArgument, true));

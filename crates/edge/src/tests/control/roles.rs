@@ -248,7 +248,9 @@ impl Objects {
                 let account = Some(Account { name: format!("for {key}"), ..Account::default() });
                 CreateAccountRequest { account, ..Default::default() }.encode_to_vec()
             }
-            "DeleteAccount" => DeleteAccountRequest { id: subaccount.clone() }.encode_to_vec(),
+            "DeleteAccount" => {
+                DeleteAccountRequest { id: subaccount.clone(), ..Default::default() }.encode_to_vec()
+            }
             "UpdateAccountLimits" => {
                 let limits = Some(AccountLimits { sinks_max: Some(99), ..AccountLimits::default() });
                 UpdateAccountLimitsRequest {

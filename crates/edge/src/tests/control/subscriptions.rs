@@ -466,3 +466,70 @@ async fn request_id_makes_changes_idempotent() {
     );
     rpc(client.delete_subscription(delete(&repeat.etag))).await.unwrap();
 }
+
+/// Creates a paused subscription with two pending events, and returns its ID.
+async fn with_backlog(node: &Node, caller: &Caller) -> String {
+    caller.event_type("paid").await;
+    let sink = caller.sink(webhook(HOOK)).await.unwrap();
+    let id = create(caller, wanted(&sink.id, &["paid"]), None).await.unwrap().id;
+    let pause = PauseSubscriptionRequest { id: id.clone(), ..Default::default() };
+    rpc(caller.subscriptions.clone().pause_subscription(pause)).await.unwrap();
+    for event in ["a", "b"] {
+        node.publish(caller, "paid", event).await;
+    }
+    until(caller, &id, |stats| stats.pending == 2).await;
+    id
+}
+
+#[tokio::test]
+async fn seek_past_pending_events_requires_confirmation() {
+    let node = Node::new().await;
+    let caller = node.caller("acme").await;
+    let id = with_backlog(&node, &caller).await;
+    let seek = async |start, discard_pending| {
+        let start = Some(StartPosition { start: Some(start) });
+        let request =
+            SeekSubscriptionRequest { id: id.clone(), start, discard_pending, ..Default::default() };
+        rpc(caller.subscriptions.clone().seek_subscription(request)).await
+    };
+    for start in [Start::Latest(()), at(0, 1)] {
+        let rejected = seek(start, false).await.unwrap_err();
+        assert_eq!(summary(&rejected), (Code::FailedPrecondition, "EVENTS_PENDING".to_owned()));
+        assert!(rejected.message().contains("up to 2"), "{rejected}");
+    }
+    seek(Start::Latest(()), true).await.unwrap();
+    until(&caller, &id, |stats| stats.pending == 0).await;
+}
+
+#[tokio::test]
+async fn seek_before_all_pending_events_needs_no_confirmation() {
+    let node = Node::new().await;
+    let caller = node.caller("acme").await;
+    let id = with_backlog(&node, &caller).await;
+    let start = Some(StartPosition { start: Some(at(0, 0)) });
+    let request = SeekSubscriptionRequest { id, start, ..Default::default() };
+    rpc(caller.subscriptions.clone().seek_subscription(request)).await.unwrap();
+}
+
+#[tokio::test]
+async fn deleting_account_with_pending_events_requires_confirmation() {
+    let node = Node::new().await;
+    let own = node.caller("operations").await.tenant.account();
+    let operator = new_key(&node.catalog, own, fanfare_catalog::Role::Operator).await;
+    let mut accounts = account_service_client::AccountServiceClient::with_interceptor(
+        node.channel.clone(),
+        Bearer(operator),
+    );
+    let caller = node.caller("acme").await;
+    with_backlog(&node, &caller).await;
+    let id = caller.tenant.account().to_string();
+    let request =
+        |discard_pending, dry_run| DeleteAccountRequest { id: id.clone(), discard_pending, dry_run };
+
+    let contents = rpc(accounts.delete_account(request(true, true))).await.unwrap().contents;
+    assert_eq!(contents, Some(AccountContents { sinks: 1, subscriptions: 1, pending_events: 2 }));
+    let rejected = rpc(accounts.delete_account(request(false, false))).await.unwrap_err();
+    assert_eq!(summary(&rejected), (Code::FailedPrecondition, "EVENTS_PENDING".to_owned()));
+    rpc(accounts.delete_account(request(true, false))).await.unwrap();
+    assert!(node.catalog.view().account(caller.tenant.account()).is_none());
+}
