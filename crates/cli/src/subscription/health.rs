@@ -22,6 +22,8 @@ pub(crate) struct SubscriptionHealth {
     pub(crate) subscription: v1::Subscription,
     /// The stats, or the error that prevented fetching them.
     pub(crate) stats: Result<v1::SubscriptionStats, Status>,
+    /// Whether the subscription has recent dead letters. Only `fanfare status` checks this.
+    pub(crate) has_new_dead_letters: bool,
     /// The time of the response.
     pub(crate) now: Timestamp,
 }
@@ -40,7 +42,7 @@ pub(crate) async fn collect(
             Ok(listed) => Ok(listed.get(&subscription.id).filter(|stats| !is_deleted(stats))?.clone()),
             Err(status) => Err(status.clone()),
         };
-        Some(SubscriptionHealth { subscription, stats, now })
+        Some(SubscriptionHealth { subscription, stats, has_new_dead_letters: false, now })
     };
     subscriptions.into_iter().filter_map(health).collect()
 }
@@ -66,7 +68,8 @@ fn is_deleted(stats: &v1::SubscriptionStats) -> bool {
 
 impl SubscriptionHealth {
     pub(crate) fn state(&self) -> String {
-        self.stats.as_ref().map_or_else(|_| "unknown".to_owned(), state)
+        let state = self.stats.as_ref().map_or_else(|_| "unknown".to_owned(), state);
+        if self.has_new_dead_letters { format!("{state}, new dead letters") } else { state }
     }
 
     pub(crate) fn is_node_paused(&self) -> bool {
@@ -81,6 +84,7 @@ impl SubscriptionHealth {
     pub(crate) fn needs_attention(&self) -> bool {
         self.stats.as_ref().map_or(true, |stats| {
             stats.parked_keys > 0
+                || self.has_new_dead_letters
                 || !matches!(stats.state(), DeliveryState::Active | DeliveryState::Throttled)
         })
     }
@@ -228,7 +232,7 @@ mod tests {
     fn health(now: Timestamp, stats: v1::SubscriptionStats) -> SubscriptionHealth {
         let subscription =
             v1::Subscription { id: "DF1".to_owned(), sink_id: "DG1".to_owned(), ..Default::default() };
-        SubscriptionHealth { subscription, stats: Ok(stats), now }
+        SubscriptionHealth { subscription, stats: Ok(stats), has_new_dead_letters: false, now }
     }
 
     #[test]
@@ -266,6 +270,15 @@ mod tests {
         );
         let late = v1::SubscriptionStats { first_loss_time: at(now, -1000), ..down };
         assert!(expiry(&late, now).contains("exceed the retention"));
+    }
+
+    #[test]
+    fn new_dead_letters_need_attention() {
+        let stats = v1::SubscriptionStats { state: DeliveryState::Active.into(), ..Default::default() };
+        let health =
+            SubscriptionHealth { has_new_dead_letters: true, ..health(Timestamp::UNIX_EPOCH, stats) };
+        assert!(health.needs_attention());
+        assert_eq!(health.state(), "idle, new dead letters");
     }
 
     #[test]
