@@ -24,6 +24,6 @@ pub use self::{
     directory::{Directory, Location, Locations, RouteError},
     forward::{AppendForwarder, NoForwarder, RemoteAppend},
     initial_members::{BootstrapState, InitialMembers, InitialMembersError},
-    peer::{PeerTls, TcpTransport},
+    peer::{PeerTls, QueryTopic, TcpTransport},
     replicas::{OpenError, Replicas, ReplicasParts, StreamOptions, append_limits},
 };

@@ -12,6 +12,7 @@ mod handshake;
 mod inbound;
 mod listener;
 mod outbound;
+mod query;
 mod socket;
 
 use std::{
@@ -30,8 +31,11 @@ use tokio::{net::TcpListener, runtime::Handle, sync::watch, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(crate) use self::handshake::HandshakeError;
-pub use self::socket::PeerTls;
-use self::{addresses::AddressBook, handshake::Handshake, outbound::OutboundPeer, socket::PeerSocket};
+use self::{
+    addresses::AddressBook, handshake::Handshake, outbound::OutboundPeer, query::PeerQueries,
+    socket::PeerSocket,
+};
+pub use self::{query::QueryTopic, socket::PeerTls};
 use crate::{
     initial_members::{BootstrapState, InitialMembers},
     roster::Roster,
@@ -53,6 +57,7 @@ pub struct TcpTransport {
     inbox: Arc<OnceLock<Inbox>>,
     /// The most recent connection to each node.
     peers: Arc<Mutex<BTreeMap<u64, Weak<OutboundPeer>>>>,
+    queries: Arc<PeerQueries>,
     /// Tracks the tasks that maintain connections.
     tasks: TaskTracker,
     /// The runtime in which the transport was created. Connection tasks run here regardless of which runtime first
@@ -93,6 +98,7 @@ impl TcpTransport {
             addresses: AddressBook::default(),
             inbox: Arc::default(),
             peers: Arc::default(),
+            queries: Arc::new(PeerQueries::new()),
             tasks,
             runtime: Handle::current(),
         }
@@ -139,6 +145,38 @@ impl TcpTransport {
         own: &str,
     ) -> Result<ClusterMember, HandshakeError> {
         self.call(address, async |socket| handshake::request_assignment(socket, own).await).await
+    }
+
+    /// Sends a query to `node` and returns its response, or `None` if there is none within 2 seconds.
+    pub(crate) async fn query(
+        &self,
+        node: u64,
+        address: &str,
+        topic: QueryTopic,
+        request: &[u8],
+    ) -> Option<Vec<u8>> {
+        let exchange = Box::pin(async {
+            let _permit = self.queries.permits.acquire().await.ok()?;
+            let address = self.addresses.resolve(address).await.ok()?;
+            let mut socket = socket::connect(&address, self.tls.as_ref()).await.ok()?;
+            self.handshake.dial_for_query(&mut socket, node).await.ok()?;
+            query::send(&mut socket, topic, request).await.ok()
+        });
+        timeout(REQUEST_TIMEOUT, exchange).await.ok().flatten()
+    }
+
+    /// Responds to other members' queries about `topic` until `stop` is cancelled. `handler` receives the request and
+    /// must not block. If it returns `None`, the query fails.
+    pub async fn serve_queries(
+        self,
+        topic: QueryTopic,
+        handler: impl Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync + 'static,
+        stop: CancellationToken,
+    ) {
+        self.queries.handlers.write().insert(topic as u8, Arc::new(handler));
+        stop.cancelled().await;
+        // The handler usually holds this transport, so keeping it would leak both.
+        self.queries.handlers.write().remove(&(topic as u8));
     }
 
     /// Sends one request on a dedicated connection.

@@ -25,6 +25,8 @@ const IDENTITY_BYTES: usize = 16 + 8 + 16;
 const STATE_REQUEST: u8 = 0xff;
 /// Sent instead of a traffic class by an empty node to request the id that was assigned to it.
 const ASSIGNMENT: u8 = 0xfe;
+/// Sent instead of a traffic class by a member that has a query.
+const QUERY: u8 = 0xfd;
 /// The maximum length of an address or of the initial member list.
 const TEXT_BYTES_MAX: usize = 4096;
 
@@ -47,6 +49,8 @@ pub(super) struct Handshake {
 pub(super) enum ConnectionPurpose {
     /// `peer` will send messages of traffic class `class`.
     Peer { peer: Identity, class: TrafficClass },
+    /// A member will send one query.
+    Query,
     /// A one-off request that was handled during the handshake.
     StateRequest,
 }
@@ -195,9 +199,33 @@ impl Handshake {
         to: u64,
         class: TrafficClass,
     ) -> Result<(), HandshakeError> {
+        let kind = match class {
+            TrafficClass::Control => 0,
+            TrafficClass::Append => 1,
+            TrafficClass::Snapshot => 2,
+            TrafficClass::Forward => 3,
+        };
+        self.introduce(stream, to, kind).await
+    }
+
+    /// Like [`Self::dial`], but for a connection that carries one query.
+    pub(super) async fn dial_for_query(
+        &self,
+        stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        to: u64,
+    ) -> Result<(), HandshakeError> {
+        self.introduce(stream, to, QUERY).await
+    }
+
+    async fn introduce(
+        &self,
+        stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        to: u64,
+        kind: u8,
+    ) -> Result<(), HandshakeError> {
         let own = self.own().ok_or_else(no_member)?;
         let hello = Hello { from: own, to, unix_ms: self.clock.own_unix_ms() };
-        stream.write_all(&hello.encode(class)).await?;
+        stream.write_all(&hello.encode(kind)).await?;
         stream.flush().await?;
         read_acceptance(stream).await?;
         let mut response = [0; IDENTITY_BYTES + 8];
@@ -217,7 +245,8 @@ impl Handshake {
         let mut bytes = [0; GREETING_BYTES];
         stream.read_exact(&mut bytes).await?;
         let class = match decode_greeting(&bytes)? {
-            Greeting::Peer(class) => class,
+            Greeting::Peer(class) => Some(class),
+            Greeting::Query => None,
             Greeting::StateRequest => {
                 self.serve_state_request(stream).await?;
                 return Ok(ConnectionPurpose::StateRequest);
@@ -256,7 +285,8 @@ impl Handshake {
         stream.flush().await?;
         checked?;
         self.clock.record_peer_time(hello.from.node, hello.unix_ms);
-        Ok(ConnectionPurpose::Peer { peer: hello.from, class })
+        Ok(class
+            .map_or(ConnectionPurpose::Query, |class| ConnectionPurpose::Peer { peer: hello.from, class }))
     }
 }
 
@@ -344,6 +374,8 @@ fn check(own: Identity, found: Identity, expected: u64) -> Result<(), HandshakeE
 enum Greeting {
     /// A [`Hello`] follows, and then messages of this class.
     Peer(TrafficClass),
+    /// A [`Hello`] follows, and then one query.
+    Query,
     StateRequest,
     Assignment,
 }
@@ -359,6 +391,7 @@ fn decode_greeting(bytes: &[u8]) -> Result<Greeting, Malformed> {
         1 => Ok(Greeting::Peer(TrafficClass::Append)),
         2 => Ok(Greeting::Peer(TrafficClass::Snapshot)),
         3 => Ok(Greeting::Peer(TrafficClass::Forward)),
+        QUERY => Ok(Greeting::Query),
         STATE_REQUEST => Ok(Greeting::StateRequest),
         ASSIGNMENT => Ok(Greeting::Assignment),
         _ => Err(Malformed(FORMAT)),
@@ -366,15 +399,9 @@ fn decode_greeting(bytes: &[u8]) -> Result<Greeting, Malformed> {
 }
 
 impl Hello {
-    fn encode(&self, class: TrafficClass) -> Vec<u8> {
+    fn encode(&self, kind: u8) -> Vec<u8> {
         let mut out = Writer::with_capacity(GREETING_BYTES + HELLO_BYTES);
-        let class = match class {
-            TrafficClass::Control => 0,
-            TrafficClass::Append => 1,
-            TrafficClass::Snapshot => 2,
-            TrafficClass::Forward => 3,
-        };
-        put_identity(out.bytes(&MAGIC).u16(VERSION).u8(class), self.from).u64(self.to).u64(self.unix_ms);
+        put_identity(out.bytes(&MAGIC).u16(VERSION).u8(kind), self.from).u64(self.to).u64(self.unix_ms);
         out.finish()
     }
 

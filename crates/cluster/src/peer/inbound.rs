@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    TcpTransport, frame,
+    REQUEST_TIMEOUT, TcpTransport, frame,
     handshake::{ConnectionPurpose, HandshakeError},
     outbound::BUFFER_BYTES,
     socket::{self, PeerSocket, SocketHalves},
@@ -58,6 +58,11 @@ pub(super) async fn run(
     let (socket, peer, class) = match timeout(HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok((socket, ConnectionPurpose::Peer { peer, class }))) => (socket, peer, class),
         Ok(Ok((_, ConnectionPurpose::StateRequest))) => return,
+        Ok(Ok((mut socket, ConnectionPurpose::Query))) => {
+            // The sender detects a failed query, so there is nothing to report here.
+            drop(timeout(REQUEST_TIMEOUT, transport.queries.respond(&mut socket)).await);
+            return;
+        }
         Ok(Err(HandshakeError::Io(error))) if error.kind() == io::ErrorKind::PermissionDenied => {
             tracing::warn!(%address, %error, "rejected a connection to the peer port");
             return;

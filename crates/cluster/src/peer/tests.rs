@@ -376,3 +376,19 @@ async fn peers_authenticate_by_ca_and_can_migrate_to_tls() {
         timeout(DEADLINE, serving).await.expect("shutdown timed out").unwrap();
     }
 }
+
+#[tokio::test]
+async fn only_members_get_responses_to_queries() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let (server, tasks, stop) = (transport(1, 2), TaskTracker::new(), CancellationToken::new());
+    let echo = |request: &[u8]| Some(request.to_vec());
+    tasks.spawn(server.clone().serve_queries(QueryTopic::Replicas, echo, stop.clone()));
+    tasks.spawn(server.serve(listener, stop.clone()));
+
+    let (member, stranger) = (transport(1, 1), transport(9, 1));
+    assert_eq!(member.query(2, &address, QueryTopic::Replicas, b"ping").await, Some(b"ping".to_vec()));
+    assert_eq!(member.query(2, &address, QueryTopic::DeliveryFailures, b"ping").await, None);
+    assert_eq!(stranger.query(2, &address, QueryTopic::Replicas, b"ping").await, None);
+    stop.cancel();
+}
