@@ -148,7 +148,7 @@ class Cluster(Node):
 
     def is_led_by(self, number):
         status = self.run("cluster", "status")
-        if status.returncode != 0:  # The command fails during the election.
+        if not status.stdout:  # The exit code is also nonzero while a node is down.
             return False
         cluster = json.loads(status.stdout)
         leads_catalog = any(node["id"] == number and node["leadsCatalog"] for node in cluster["nodes"])

@@ -10,7 +10,12 @@ async fn change_is_audited_once_despite_immediate_failover() -> anyhow::Result<(
     let key = cluster.key()?;
     for name in ["first", "second", "third"] {
         let client = &clients(&cluster, &key).await?[0];
-        let status = eventually("a leader", DEADLINE, async || Ok(client.cluster().await?)).await?;
+        let status = eventually("a leader", DEADLINE, async || {
+            let status = client.cluster().await?;
+            anyhow::ensure!(status.nodes.iter().any(|node| node.leads_catalog), "{status:?}");
+            Ok(status)
+        })
+        .await?;
         let leader = status.nodes.iter().find(|node| node.leads_catalog).context("a leader")?;
         let leader =
             cluster.addresses.iter().position(|address| *address == leader.address).context("its process")?;

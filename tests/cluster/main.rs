@@ -4,6 +4,7 @@ mod activity;
 mod poison;
 mod routing;
 mod sink_limits;
+mod status;
 
 use std::{fs, path::Path, process::Command, time::Duration};
 

@@ -12,7 +12,7 @@ use fanfare_proto::v1::{
 };
 use tokio::time::{Instant, sleep};
 
-use self::status::{NodeLine, summary};
+use self::status::{NodeLine, problems, summary};
 use crate::{
     failure::{Exit, Failure},
     output::Names,
@@ -32,7 +32,7 @@ pub enum ClusterCommand {
                       never overwritten."
     )]
     Certs(certs::CertsArguments),
-    /// Show each node's state, leaderships and replicas
+    /// Show each node's state, leaderships and replicas; exits with 1 if the cluster is degraded
     #[command(visible_alias = "members")]
     Status {
         /// List partitions with their leaders and replicas instead
@@ -92,11 +92,7 @@ pub enum ClusterCommand {
 pub(crate) async fn run(command: ClusterCommand, session: &Session) -> Result<(), Failure> {
     match command {
         ClusterCommand::Certs(arguments) => certs::run(&arguments, session.output),
-        ClusterCommand::Status { partitions: false } => status(session).await,
-        ClusterCommand::Status { partitions: true } => {
-            let cluster = get(session).await?;
-            session.output.list(&cluster.partitions)
-        }
+        ClusterCommand::Status { partitions } => status(partitions, session).await,
         ClusterCommand::Drain { node, no_wait } => drain(&node, !no_wait, session).await,
         ClusterCommand::Remove { node } => remove(&node, session).await,
         ClusterCommand::Upgrade => upgrade(session).await,
@@ -123,15 +119,24 @@ async fn get(session: &Session) -> Result<GetClusterResponse, Failure> {
         .await
 }
 
-async fn status(session: &Session) -> Result<(), Failure> {
+async fn status(lists_partitions: bool, session: &Session) -> Result<(), Failure> {
     let cluster = get(session).await?;
-    if session.output.is_json() {
-        return session.output.record(&cluster);
+    if lists_partitions {
+        session.output.list(&cluster.partitions)?;
+    } else if session.output.is_json() {
+        session.output.record(&cluster)?;
+    } else {
+        let lines: Vec<_> = cluster.nodes.iter().map(|node| NodeLine::of(node, &cluster)).collect();
+        session.output.table(&lines, &Names::new())?;
     }
-    let lines: Vec<_> = cluster.nodes.iter().map(|node| NodeLine::of(node, &cluster)).collect();
-    session.output.table(&lines, &Names::new())?;
-    print_status(&summary(&cluster));
-    Ok(())
+    if !session.output.is_json() {
+        print_status(&summary(&cluster));
+    }
+    if problems(&cluster).is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::new(Exit::Failed, "the cluster is degraded", ""))
+    }
 }
 
 async fn drain(node: &str, waits: bool, session: &Session) -> Result<(), Failure> {
@@ -314,7 +319,22 @@ mod tests {
         let down = summary(&cluster([up, NodeState::Down, up], ReplicaState::Voter));
         assert!(down.contains("fanfare cluster replace 2"), "{down}");
         let copying = summary(&cluster([up; 3], ReplicaState::CatchingUp));
-        assert!(copying.contains("1 partition catching up"), "{copying}");
+        assert!(copying.contains("1 replica catching up"), "{copying}");
+    }
+
+    #[test]
+    fn replacement_is_not_suggested_without_a_quorum() {
+        let mut cluster =
+            cluster([NodeState::Up, NodeState::Down, NodeState::Down], ReplicaState::Unreachable);
+        cluster.nodes[0].leads_catalog = false;
+        let summary = summary(&cluster);
+        assert!(summary.contains("degraded") && !summary.contains("cluster replace"), "{summary}");
+        assert!(summary.contains("node 2 is down") && summary.contains("node 3 is down"), "{summary}");
+    }
+
+    #[test]
+    fn failed_replica_degrades_the_cluster() {
+        assert_eq!(problems(&cluster([NodeState::Up; 3], ReplicaState::Failed)), ["1 replica failed"]);
     }
 
     #[test]

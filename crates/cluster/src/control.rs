@@ -6,11 +6,16 @@ use fanfare_catalog::{
     Broker, Catalog, ChangeError, ClusterChange, ClusterView, FORMAT_VERSION, ObjectKind, PlacedReplica,
 };
 use fanfare_model::{BrokerId, PartitionId, ReplicaId};
-use fanfare_partition::{GroupMembership, LeadershipError, Partition, Role};
-use futures_util::future::join_all;
+use fanfare_partition::{LeadershipError, Role};
+use futures_util::future::{join, join_all};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
-use crate::{Directory, TcpTransport, initial_members::BootstrapState};
+use crate::{
+    Directory, QueryTopic, TcpTransport,
+    initial_members::BootstrapState,
+    replica_report::{ReplicaReport, ReportedState},
+};
 
 /// How long to wait for this node to observe the new leader after a leadership transfer.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
@@ -36,7 +41,7 @@ pub struct ClusterStatus {
 pub struct NodeStatus {
     pub broker: Broker,
     pub state: NodeState,
-    /// Whether the node is a voter in the catalog's Raft group.
+    /// Whether the node is a voter in the catalog's Raft group, and has not reported that its replica failed.
     pub votes_in_catalog: bool,
     /// Whether the node is the catalog leader.
     pub leads_catalog: bool,
@@ -56,7 +61,7 @@ pub enum NodeState {
 #[derive(Clone, Debug)]
 pub struct PartitionStatus {
     pub partition: PartitionId,
-    /// `None` during an election, or if the leader is unknown to this node.
+    /// `None` during an election, or if the leader is unreachable or has failed.
     pub leader: Option<BrokerId>,
     pub replicas: Vec<ReplicaStatus>,
 }
@@ -75,6 +80,10 @@ pub enum ReplicaState {
     CatchingUp,
     /// The catalog has placed the replica, but it has not joined the partition's Raft group yet.
     Placed,
+    /// The replica is damaged or has stopped.
+    Failed,
+    /// The replica's node did not report its state.
+    Unreachable,
 }
 
 /// An error from replacing a node.
@@ -119,29 +128,44 @@ pub enum LeaderChangeError {
 }
 
 impl ClusterControl {
-    /// Returns the cluster status. Probes all other nodes concurrently, with a timeout of 2 seconds.
-    ///
-    /// # Errors
-    /// Fails if the catalog has no leader.
-    pub async fn status(&self) -> Result<ClusterStatus, ChangeError> {
-        self.catalog.ensure_linearizable().await?;
+    /// Returns the cluster status. Asks all other nodes for the state of their replicas concurrently, with a timeout of
+    /// 2 seconds. Needs no quorum, because the nodes and placements come from this node's view of the catalog.
+    pub async fn status(&self) -> ClusterStatus {
         let cluster = self.catalog.view().cluster.clone();
+        let mut probes = Vec::new();
+        for broker in cluster.brokers.values() {
+            probes.push(join(self.state_of(broker), self.report_of(broker)));
+        }
+        let probed = join_all(probes).await;
         let (voters, catalog_leader) = (self.catalog.members().voters, self.catalog.leader());
-        let nodes = cluster.brokers.values().map(|broker| {
-            let (votes_in_catalog, is_drained) =
-                (voters.contains(&ReplicaId(broker.id.0)), cluster.drained.contains(&broker.id));
-            async move {
-                NodeStatus {
-                    broker: broker.clone(),
-                    state: self.state_of(broker).await,
-                    votes_in_catalog,
-                    leads_catalog: catalog_leader == Some(broker.id),
-                    is_drained,
-                }
-            }
-        });
-        let nodes = join_all(nodes).await;
-        Ok(ClusterStatus { nodes, partitions: self.partitions(&cluster) })
+        let (mut nodes, mut reports) = (Vec::new(), BTreeMap::new());
+        for (broker, (state, report)) in cluster.brokers.values().zip(probed) {
+            let is_failed = report.as_ref().is_some_and(|report| report.is_catalog_failed);
+            nodes.push(NodeStatus {
+                broker: broker.clone(),
+                state,
+                votes_in_catalog: voters.contains(&ReplicaId(broker.id.0)) && !is_failed,
+                leads_catalog: catalog_leader == Some(broker.id) && state == NodeState::Up && !is_failed,
+                is_drained: cluster.drained.contains(&broker.id),
+            });
+            reports.extend(report.map(|report| (broker.id, report)));
+        }
+        let mut placements: BTreeMap<PartitionId, Vec<BrokerId>> = BTreeMap::new();
+        for placed in &cluster.replicas {
+            placements.entry(placed.partition).or_default().push(placed.broker);
+        }
+        let partitions = placements
+            .into_iter()
+            .map(|(partition, nodes)| status_of(partition, &nodes, self.known_leader(partition), &reports))
+            .collect();
+        ClusterStatus { nodes, partitions }
+    }
+
+    /// Reports the state of this node's replicas to other nodes until `stop` is cancelled.
+    pub async fn serve_reports(self, stop: CancellationToken) {
+        let Self { catalog, directory, transport: Some(transport) } = self else { return };
+        let report = move |_: &[u8]| Some(ReplicaReport::local(&catalog, &directory).encode());
+        transport.serve_queries(QueryTopic::Replicas, report, stop).await;
     }
 
     /// Registers an empty node at `address` as the replacement for `node`, which must never rejoin. `address` defaults
@@ -167,9 +191,10 @@ impl ClusterControl {
         {
             return Err(MembershipChangeError::Running { node, address: old.address.clone() });
         }
-        let partitions = self.partitions(&cluster);
-        if let Some(leaderless) = partitions.iter().find(|partition| partition.leader.is_none()) {
-            return Err(MembershipChangeError::Leaderless { partition: leaderless.partition });
+        for local in self.directory.all_local() {
+            if self.known_leader(local.id()).is_none() {
+                return Err(MembershipChangeError::Leaderless { partition: local.id() });
+            }
         }
         let new = self.catalog.replace_broker(node, address.unwrap_or(&old.address)).await?;
         tracing::info!(old = %node, new = %new.id, address = new.address, "registered a replacement node");
@@ -247,9 +272,24 @@ impl ClusterControl {
         if is_running(response, broker.id) { NodeState::Up } else { NodeState::Down }
     }
 
-    fn partitions(&self, cluster: &ClusterView) -> Vec<PartitionStatus> {
-        let local = self.directory.all_local();
-        local.iter().map(|partition| status_of(partition, cluster, self.catalog.broker())).collect()
+    /// Returns the node's report, or `None` if it does not respond.
+    async fn report_of(&self, broker: &Broker) -> Option<ReplicaReport> {
+        if broker.id == self.catalog.broker() {
+            return Some(ReplicaReport::local(&self.catalog, &self.directory));
+        }
+        if !broker.has_joined() {
+            return Some(ReplicaReport { is_catalog_failed: false, partitions: BTreeMap::new() });
+        }
+        let transport = self.transport.as_ref()?;
+        let response = transport.query(broker.id.0, &broker.address, QueryTopic::Replicas, &[]).await?;
+        ReplicaReport::decode(&response).ok()
+    }
+
+    /// Returns the leader of `partition` according to this node's replica.
+    fn known_leader(&self, partition: PartitionId) -> Option<BrokerId> {
+        let local = self.directory.local(partition).ok()?;
+        let role = *local.role().borrow();
+        leader_of(role, partition, &self.catalog.view().cluster, self.catalog.broker())
     }
 }
 
@@ -284,21 +324,61 @@ fn leader_of(role: Role, partition: PartitionId, cluster: &ClusterView, own: Bro
     }
 }
 
-fn status_of(partition: &Partition, cluster: &ClusterView, own: BrokerId) -> PartitionStatus {
-    let id = partition.id();
-    let placed = cluster.replicas.iter().filter(|placed| placed.partition == id);
-    let nodes: BTreeMap<ReplicaId, BrokerId> = placed.map(|placed| (placed.id, placed.broker)).collect();
-    let leader = leader_of(*partition.role().borrow(), id, cluster, own);
-    let GroupMembership { voters, learners } = partition.members();
-    let replicas = nodes.iter().map(|(replica, node)| {
-        let state = if voters.contains(replica) {
-            ReplicaState::Voter
-        } else if learners.contains(replica) {
-            ReplicaState::CatchingUp
-        } else {
-            ReplicaState::Placed
+/// Combines the reports of the `nodes` on which `partition` is placed. `known_leader` counts only if its own report
+/// shows a working voter.
+fn status_of(
+    partition: PartitionId,
+    nodes: &[BrokerId],
+    known_leader: Option<BrokerId>,
+    reports: &BTreeMap<BrokerId, ReplicaReport>,
+) -> PartitionStatus {
+    let reported = |node: BrokerId| reports.get(&node)?.partitions.get(&partition).copied();
+    let leader = known_leader
+        .filter(|node| matches!(reported(*node), Some(ReportedState::Leader | ReportedState::Voter)))
+        .or_else(|| nodes.iter().copied().find(|node| reported(*node) == Some(ReportedState::Leader)));
+    let replicas = nodes.iter().map(|&node| {
+        let state = match reported(node) {
+            Some(ReportedState::Leader | ReportedState::Voter) => ReplicaState::Voter,
+            Some(ReportedState::Failed) => ReplicaState::Failed,
+            // Only a leader can send the log.
+            Some(ReportedState::Joining) if leader.is_some() => ReplicaState::CatchingUp,
+            _ if reports.contains_key(&node) => ReplicaState::Placed,
+            _ => ReplicaState::Unreachable,
         };
-        ReplicaStatus { node: *node, state }
+        ReplicaStatus { node, state }
     });
-    PartitionStatus { partition: id, leader, replicas: replicas.collect() }
+    PartitionStatus { partition, leader, replicas: replicas.collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the leader and the replica states, given what nodes 1 to 3 report and that node 1 is the known leader.
+    fn status(reported: [Option<ReportedState>; 3]) -> (Option<BrokerId>, Vec<ReplicaState>) {
+        let (partition, nodes) = (PartitionId::events(0), [1, 2, 3].map(BrokerId));
+        let mut reports = BTreeMap::new();
+        for (node, state) in nodes.into_iter().zip(reported) {
+            if let Some(state) = state {
+                let partitions = BTreeMap::from([(partition, state)]);
+                reports.insert(node, ReplicaReport { is_catalog_failed: false, partitions });
+            }
+        }
+        let status = status_of(partition, &nodes, Some(BrokerId(1)), &reports);
+        (status.leader, status.replicas.iter().map(|replica| replica.state).collect())
+    }
+
+    #[test]
+    fn failed_replica_does_not_lead_and_nothing_catches_up_without_a_leader() {
+        let found =
+            status([Some(ReportedState::Failed), Some(ReportedState::Voter), Some(ReportedState::Joining)]);
+        assert_eq!(found, (None, vec![ReplicaState::Failed, ReplicaState::Voter, ReplicaState::Placed]));
+    }
+
+    #[test]
+    fn replica_without_a_report_is_unreachable() {
+        let found = status([None, Some(ReportedState::Leader), Some(ReportedState::Joining)]);
+        let states = vec![ReplicaState::Unreachable, ReplicaState::Voter, ReplicaState::CatchingUp];
+        assert_eq!(found, (Some(BrokerId(2)), states));
+    }
 }

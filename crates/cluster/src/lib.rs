@@ -11,6 +11,7 @@ mod initial_members;
 mod leaders;
 mod peer;
 mod placement;
+mod replica_report;
 mod replicas;
 mod roster;
 mod scrub;

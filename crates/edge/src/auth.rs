@@ -77,7 +77,11 @@ impl Gate {
             tenant
         } else {
             if !self.authenticator.is_current() {
-                self.authenticator.ensure_linearizable().await?;
+                let confirmed = self.authenticator.ensure_linearizable().await;
+                // The cluster status is needed most when there is no quorum, so it accepts the last known keys.
+                if permission != Some(Permission::ReadCluster) {
+                    confirmed?;
+                }
             }
             self.authenticate(headers)?
         };

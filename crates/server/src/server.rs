@@ -93,6 +93,12 @@ impl Server {
             let catalog = catalog.clone();
             tasks.spawn(peers.follow_catalog(catalog.watch(), move || catalog.staleness(), stop_peers));
         }
+        let cluster = ClusterControl {
+            catalog: catalog.clone(),
+            directory: directory.clone(),
+            transport: peers.clone(),
+        };
+        tasks.spawn(cluster.clone().serve_reports(stop_serving.clone()));
         tasks.spawn(watch_disk(store.clone(), stop_serving.clone()));
         tasks.spawn(
             KeyRequestHandler::new(&config.node.data_dir, &catalog, &environment).run(stop_serving.clone()),
@@ -108,11 +114,7 @@ impl Server {
             ingest: node.ingest.clone(),
             reader: node.reader.clone(),
             control: node.control.clone(),
-            cluster: ClusterControl {
-                catalog: catalog.clone(),
-                directory: directory.clone(),
-                transport: peers.clone(),
-            },
+            cluster,
             change_limits: config.change_limits(),
             public_url: config.public_url(),
             readiness: readiness.subscribe(),

@@ -1,9 +1,7 @@
 //! The tables and the summary that `fanfare cluster status` prints.
 
 use anstyle::AnsiColor;
-use fanfare_proto::v1::{
-    ClusterNode, ClusterPartition, GetClusterResponse, NodeState, PartitionReplica, ReplicaState,
-};
+use fanfare_proto::v1::{ClusterNode, ClusterPartition, GetClusterResponse, NodeState, ReplicaState};
 
 use crate::{output::OutputRecord, terminal::count};
 
@@ -65,51 +63,80 @@ impl OutputRecord for ClusterPartition {
         let leader = if *leader_id == 0 { "none".to_owned() } else { leader_id.to_string() };
         let replica_list = replicas.iter().map(|replica| match replica.state() {
             ReplicaState::Voter => replica.node_id.to_string(),
-            _ => format!("{} ({})", replica.node_id, state_name(replica)),
+            state => format!("{} ({})", replica.node_id, state_name(state)),
         });
         vec![name.clone(), leader, replica_list.collect::<Vec<_>>().join(", ")]
     }
 }
 
-fn state_name(replica: &PartitionReplica) -> &'static str {
-    match replica.state() {
+fn state_name(state: ReplicaState) -> &'static str {
+    match state {
         ReplicaState::Voter => "voter",
         ReplicaState::CatchingUp => "catching up",
         ReplicaState::Placed => "pending",
+        ReplicaState::Failed => "failed",
+        ReplicaState::Unreachable => "unreachable",
         ReplicaState::Unspecified => "unknown",
     }
 }
 
-pub(super) fn summary(cluster: &GetClusterResponse) -> String {
-    let ids = |is_named: fn(&ClusterNode) -> bool| {
-        let named = cluster.nodes.iter().filter(|node| is_named(node));
-        named.map(|node| node.id.to_string()).collect::<Vec<_>>()
-    };
-    let (down, drained) = (ids(|node| node.state() == NodeState::Down), ids(|node| node.drained));
+/// Describes each reason why the cluster is degraded. The result is empty if the cluster is healthy.
+pub(super) fn problems(cluster: &GetClusterResponse) -> Vec<String> {
+    let has_quorum = cluster.nodes.iter().any(|node| node.leads_catalog);
+    let mut problems = Vec::new();
+    if !has_quorum {
+        problems.push("the catalog has no leader, so this node cannot serve other requests".to_owned());
+    }
+    problems.extend(cluster.nodes.iter().filter_map(|node| node_problem(node, has_quorum)));
     let leaderless = cluster.partitions.iter().filter(|partition| partition.leader_id == 0).count();
-    let is_partial = |partition: &&ClusterPartition| {
-        partition.replicas.iter().any(|replica| replica.state() != ReplicaState::Voter)
-    };
-    let partial = cluster.partitions.iter().filter(is_partial).count();
-    let (nodes, partitions) = (cluster.nodes.len(), cluster.partitions.len());
-    let mut summary = format!("{}, {}", count(nodes, "node"), count(partitions, "partition"));
     if leaderless > 0 {
-        summary += &format!("; {} without a leader and not accepting events", count(leaderless, "partition"));
+        problems
+            .push(format!("{} without a leader and not accepting events", count(leaderless, "partition")));
     }
-    if partial > 0 {
-        summary += &format!("; {} catching up on a new node", count(partial, "partition"));
+    for state in [
+        ReplicaState::Failed,
+        ReplicaState::Unreachable,
+        ReplicaState::Placed,
+        ReplicaState::CatchingUp,
+        ReplicaState::Unspecified,
+    ] {
+        let all = cluster.partitions.iter().flat_map(|partition| &partition.replicas);
+        let replicas = all.filter(|replica| replica.state() == state).count();
+        if replicas > 0 {
+            problems.push(format!("{} {}", count(replicas, "replica"), state_name(state)));
+        }
     }
-    if !down.is_empty() {
-        let nodes = down.join(", ");
-        summary += &format!(
-            "\nnode {nodes} is down: restart it, or run `fanfare cluster replace {nodes}` if its data is lost"
-        );
-    } else if leaderless + partial == 0 {
-        summary += ", healthy";
+    problems
+}
+
+fn node_problem(node: &ClusterNode, has_quorum: bool) -> Option<String> {
+    let ClusterNode { id, address, .. } = node;
+    Some(match node.state() {
+        NodeState::Up if node.votes_in_catalog => return None,
+        NodeState::Up => format!("node {id} has no working replica of the catalog"),
+        NodeState::Down if has_quorum => {
+            format!(
+                "node {id} is down: restart it, or run `fanfare cluster replace {id}` if its data is lost"
+            )
+        }
+        // A replacement needs a quorum.
+        NodeState::Down => format!("node {id} is down: restart it to restore the quorum"),
+        NodeState::Expected => {
+            format!("node {id} has not joined yet: start it at {address} with an empty data directory")
+        }
+        NodeState::Unspecified => format!("the state of node {id} is unknown"),
+    })
+}
+
+pub(super) fn summary(cluster: &GetClusterResponse) -> String {
+    let problems = problems(cluster);
+    let health = if problems.is_empty() { "healthy" } else { "degraded" };
+    let (nodes, partitions) =
+        (count(cluster.nodes.len(), "node"), count(cluster.partitions.len(), "partition"));
+    let mut lines = vec![format!("{nodes}, {partitions}, {health}")];
+    lines.extend(problems);
+    for ClusterNode { id, .. } in cluster.nodes.iter().filter(|node| node.drained) {
+        lines.push(format!("node {id} is drained: run `fanfare cluster undrain {id}` to let it lead again"));
     }
-    for node in drained {
-        summary +=
-            &format!("\nnode {node} is drained: run `fanfare cluster undrain {node}` to let it lead again");
-    }
-    summary
+    lines.join("\n")
 }

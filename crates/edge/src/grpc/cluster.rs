@@ -29,7 +29,7 @@ impl v1::cluster_service_server::ClusterService for ClusterNodes {
         &self,
         _request: Request<v1::GetClusterRequest>,
     ) -> Result<Response<v1::GetClusterResponse>, Status> {
-        let ClusterStatus { nodes, partitions } = self.0.status().await.map_err(Problem::from)?;
+        let ClusterStatus { nodes, partitions } = self.0.status().await;
         Ok(Response::new(v1::GetClusterResponse {
             nodes: nodes.iter().map(node).collect(),
             partitions: partitions.iter().map(partition).collect(),
@@ -113,6 +113,8 @@ fn partition(status: &PartitionStatus) -> v1::ClusterPartition {
             ReplicaState::Voter => v1::ReplicaState::Voter,
             ReplicaState::CatchingUp => v1::ReplicaState::CatchingUp,
             ReplicaState::Placed => v1::ReplicaState::Placed,
+            ReplicaState::Failed => v1::ReplicaState::Failed,
+            ReplicaState::Unreachable => v1::ReplicaState::Unreachable,
         };
         v1::PartitionReplica { node_id: replica.node.0, state: state.into() }
     });
