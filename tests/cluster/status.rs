@@ -33,3 +33,25 @@ async fn cluster_status_works_without_a_quorum_and_exits_with_an_error() -> anyh
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_node_returns_the_failure_details() -> anyhow::Result<()> {
+    let receiver = Receiver::start().await;
+    receiver.fail_with(503);
+    let cluster = Cluster::start(&SETTINGS).await?;
+    let clients = clients(&cluster, &cluster.key()?).await?;
+    let subscription = clients[0].subscribe(EVENT_TYPE, &receiver.url()).await?;
+    for number in 0..30 {
+        let id = number.to_string();
+        clients[0].publish(event(EVENT_TYPE, &id, &id, &serde_json::json!({}))).await?;
+    }
+    for client in &clients {
+        eventually("the failure details", DEADLINE, async || {
+            let stats = client.stats(&subscription).await?;
+            ensure!(stats.last_failure.contains("503") && stats.failing_since_time.is_some(), "{stats:?}");
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}

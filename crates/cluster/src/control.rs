@@ -1,6 +1,9 @@
 //! Operator commands that inspect and change the cluster. They work on any node.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use fanfare_catalog::{
     Broker, Catalog, ChangeError, ClusterChange, ClusterView, FORMAT_VERSION, ObjectKind, PlacedReplica,
@@ -166,6 +169,27 @@ impl ClusterControl {
         let Self { catalog, directory, transport: Some(transport) } = self else { return };
         let report = move |_: &[u8]| Some(ReplicaReport::local(&catalog, &directory).encode());
         transport.serve_queries(QueryTopic::Replicas, report, stop).await;
+    }
+
+    /// Sends `request` to each other node that leads one of `partitions`, concurrently. Returns the responses that
+    /// arrive within 2 seconds.
+    pub async fn query_leaders(
+        &self,
+        partitions: &BTreeSet<PartitionId>,
+        topic: QueryTopic,
+        request: &[u8],
+    ) -> Vec<Vec<u8>> {
+        let Some(transport) = &self.transport else { return Vec::new() };
+        let cluster = self.catalog.view().cluster.clone();
+        let leaders: BTreeSet<BrokerId> =
+            partitions.iter().filter_map(|partition| self.known_leader(*partition)).collect();
+        let mut queries = Vec::new();
+        for broker in cluster.brokers.values() {
+            if broker.id != self.catalog.broker() && leaders.contains(&broker.id) {
+                queries.push(transport.query(broker.id.0, &broker.address, topic, request));
+            }
+        }
+        join_all(queries).await.into_iter().flatten().collect()
     }
 
     /// Registers an empty node at `address` as the replacement for `node`, which must never rejoin. `address` defaults

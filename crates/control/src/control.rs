@@ -3,7 +3,7 @@
 use std::{fmt::Display, str::FromStr, sync::Arc};
 
 use fanfare_catalog::{AccountView, Catalog, ChangeError, RequestId, Tenant};
-use fanfare_cluster::Directory;
+use fanfare_cluster::{ClusterControl, Directory};
 use fanfare_delivery::Delivery;
 use fanfare_environment::Environment;
 use fanfare_json_schema::SchemaService;
@@ -24,6 +24,8 @@ pub struct Control {
     pub(crate) sinks: Factory,
     pub(crate) environment: Environment,
     pub(crate) schemas: SchemaService,
+    /// `None` if there are no other nodes to query.
+    pub(crate) cluster: Option<Arc<ClusterControl>>,
 }
 
 impl Control {
@@ -35,7 +37,7 @@ impl Control {
         schemas: SchemaService,
         environment: Environment,
     ) -> Self {
-        Self { catalog, delivery, sinks, environment, schemas }
+        Self { catalog, delivery, sinks, environment, schemas, cluster: None }
     }
 
     /// Returns an authenticator for the keys of all accounts.

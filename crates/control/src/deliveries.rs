@@ -33,7 +33,8 @@ impl Control {
         Ok(self.queries().stats(tenant.account(), id)?.ok_or_else(unknown)?)
     }
 
-    /// Like [`Self::subscription_stats`], but includes the time to loss even if this node is not the leader.
+    /// Like [`Self::subscription_stats`], but includes the time to loss and the failure details even if this node is
+    /// not the leader.
     ///
     /// # Errors
     /// See [`Self::subscription_stats`].
@@ -43,7 +44,11 @@ impl Control {
         id: &str,
     ) -> Result<SubscriptionStats, ControlError> {
         let mut stats = self.subscription_stats(tenant, id)?;
-        self.queries().add_pending_times(&mut stats, self.subscription_id(tenant, "id", id)?).await;
+        let id = self.subscription_id(tenant, "id", id)?;
+        self.queries().add_pending_times(&mut stats, id).await;
+        let mut found = [(id, stats)];
+        self.add_failure_details(tenant.account(), &mut found).await;
+        let [(_, stats)] = found;
         Ok(stats)
     }
 
@@ -72,10 +77,11 @@ impl Control {
             }
             if let Some(mut stats) = self.queries().stats(tenant.account(), *id)? {
                 self.queries().add_pending_times(&mut stats, *id).await;
-                found.push((*id, (*id, stats)));
+                found.push((*id, stats));
             }
         }
-        Ok(request.page(found.into_iter()))
+        self.add_failure_details(tenant.account(), &mut found).await;
+        Ok(request.page(found.into_iter().map(|(id, stats)| (id, (id, stats)))))
     }
 
     /// Fails if one of the account's partitions is corrupt, because its events cannot be counted.

@@ -14,6 +14,7 @@ mod api_keys;
 mod dead_letters;
 mod deliveries;
 mod event_types;
+mod failure_details;
 mod redrives;
 mod schemas;
 mod sinks;

@@ -8,7 +8,7 @@ use std::{io, net::SocketAddr, process, sync::Arc};
 
 use anyhow::Context;
 use fanfare_catalog::Catalog;
-use fanfare_cluster::ClusterControl;
+use fanfare_cluster::{ClusterControl, QueryTopic};
 use fanfare_edge::{ListenerLimits, PublicPort, Readiness, Services};
 use fanfare_environment::Environment;
 use fanfare_json_schema::SchemaService;
@@ -90,7 +90,13 @@ impl Server {
         let node = Node::start(parts, options).await?;
         let (catalog, directory) = (node.catalog.clone(), node.directory.clone());
         if let Some(peers) = peers.clone() {
-            let catalog = catalog.clone();
+            let (catalog, control) = (catalog.clone(), node.control.clone());
+            let failures = move |request: &[u8]| control.respond_with_failures(request);
+            tasks.spawn(peers.clone().serve_queries(
+                QueryTopic::DeliveryFailures,
+                failures,
+                stop_serving.clone(),
+            ));
             tasks.spawn(peers.follow_catalog(catalog.watch(), move || catalog.staleness(), stop_peers));
         }
         let cluster = ClusterControl {
@@ -113,7 +119,7 @@ impl Server {
         let services = Services {
             ingest: node.ingest.clone(),
             reader: node.reader.clone(),
-            control: node.control.clone(),
+            control: node.control.in_cluster(cluster.clone()),
             cluster,
             change_limits: config.change_limits(),
             public_url: config.public_url(),
