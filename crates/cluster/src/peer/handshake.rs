@@ -62,6 +62,9 @@ pub(crate) enum HandshakeError {
     Io(#[from] io::Error),
     #[error("the address is not a Fanfare peer port, or the node runs an incompatible version")]
     Foreign,
+    /// This node has no identity yet. That is expected while it bootstraps or waits to be registered as a replacement.
+    #[error("the node has not joined a cluster yet")]
+    NotJoined,
     /// One node rejected the other for this reason.
     #[error("{0}")]
     Rejected(String),
@@ -223,7 +226,7 @@ impl Handshake {
         to: u64,
         kind: u8,
     ) -> Result<(), HandshakeError> {
-        let own = self.own().ok_or_else(no_member)?;
+        let own = self.own().ok_or(HandshakeError::NotJoined)?;
         let hello = Hello { from: own, to, unix_ms: self.clock.own_unix_ms() };
         stream.write_all(&hello.encode(kind)).await?;
         stream.flush().await?;
@@ -259,7 +262,7 @@ impl Handshake {
         let mut bytes = [0; HELLO_BYTES];
         stream.read_exact(&mut bytes).await?;
         let hello = Hello::decode(&bytes)?;
-        let own = self.own().ok_or_else(no_member);
+        let own = self.own().ok_or(HandshakeError::NotJoined);
         let checked = own.and_then(|own| {
             if self.roster.read().is_replaced(hello.to) {
                 let (old, new) = (hello.to, own.node);
@@ -339,10 +342,6 @@ async fn read_text(stream: &mut (impl AsyncRead + Unpin)) -> Result<String, Hand
     let mut text = vec![0; length];
     stream.read_exact(&mut text).await?;
     Ok(String::from_utf8_lossy(&text).into_owned())
-}
-
-fn no_member() -> HandshakeError {
-    HandshakeError::Rejected("the node has not joined a cluster yet".to_owned())
 }
 
 fn wrong_address(own: u64, intended: u64) -> HandshakeError {
