@@ -124,7 +124,8 @@ fn state_machines_are_deterministic() {
 #[test]
 fn tests_do_not_sleep_and_are_not_ignored() {
     let mut violations = Vec::new();
-    // Sleeping only advances a virtual clock in the simulation and its environment. This file contains the patterns itself.
+    // Sleeping only advances a virtual clock in the simulation and its environment. This file contains the patterns
+    // itself.
     let exempt = ["tests/tidy/", "tests/simulation/", "crates/environment/"];
     for source in sources().iter().filter(|source| !exempt.iter().any(|path| source.path.starts_with(path))) {
         for (number, line) in source.tests() {

@@ -26,8 +26,8 @@ pub(crate) fn retry_delay_ms(policy: &RetryPolicy, failures: u32, random: u64) -
     jitter(ceiling_ms(policy.initial_ms, policy.max_ms, policy.factor, failures), random)
 }
 
-/// Returns the probe delay after `probes` failed probes. It is at least the initial delay, and at least half the backoff
-/// because an immediate probe would yield no new information.
+/// Returns the probe delay after `probes` failed probes. It is at least the initial delay, and at least half the
+/// backoff because an immediate probe would yield no new information.
 pub(crate) fn probe_delay_ms(policy: &RetryPolicy, probes: u32, random: u64) -> u64 {
     let ceiling =
         ceiling_ms(policy.probe_initial_ms, policy.probe_max_ms, PROBE_FACTOR, probes.saturating_add(1));

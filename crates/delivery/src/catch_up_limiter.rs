@@ -22,8 +22,8 @@ const LAG_MAX: Duration = Duration::from_micros(500);
 /// The limit is counted in fractions of an attempt.
 const FRACTIONS: u32 = 16;
 const ATTEMPTS_MAX: u32 = 1024;
-/// The limit never restricts the node to fewer requests per millisecond than this. An attempt uses no CPU while it waits
-/// for a response, so a distant sink needs more concurrency for the same load.
+/// The limit never restricts the node to fewer requests per millisecond than this. An attempt uses no CPU while it
+/// waits for a response, so a distant sink needs more concurrency for the same load.
 const REQUESTS_PER_MS_MIN: u64 = 10;
 /// A limited subscription is fast enough if it would catch up within this time, which is shorter than the retention
 /// period.
@@ -64,8 +64,8 @@ impl Default for CatchUpLimiter {
 }
 
 impl CatchUpLimiter {
-    /// Returns true if a subscription with `running` attempts may start another to a sink with this latency. One attempt
-    /// is always allowed, so that no subscription depends on another to wake it.
+    /// Returns true if a subscription with `running` attempts may start another to a sink with this latency. One
+    /// attempt is always allowed, so that no subscription depends on another to wake it.
     pub(crate) fn allows(&self, running: usize, floor: &ProgressFloor, latency_ms: u64) -> bool {
         let limit = u64::from(self.limit.load(Ordering::Relaxed) / FRACTIONS);
         running < floor.min_concurrency

@@ -7,12 +7,13 @@
 //! | Open | A connection fails, or many untried keys fail in a row | One per interval | Exponential backoff |
 //! | Open and throttled | The sink asks for a lower rate | Exponential backoff | Exponential backoff |
 //!
-//! The interval is [`RetryPolicy::probe_initial_ms`](crate::RetryPolicy). It is measured between the starts of requests,
-//! so a probe that hangs does not delay the next one.
+//! The interval is [`RetryPolicy::probe_initial_ms`](crate::RetryPolicy). It is measured between the starts of
+//! requests, so a probe that hangs does not delay the next one.
 
 mod batch_size;
 mod concurrency;
 mod failure_streak;
+mod rejection_doubt;
 mod shared;
 
 use fanfare_model::KeyHash;
@@ -20,7 +21,10 @@ use fanfare_partition::{OutageReason, SinkOutage};
 use fanfare_sinks::Outcome;
 
 pub(crate) use self::shared::{AttemptTicket, SharedBreaker};
-use self::{batch_size::BatchSize, concurrency::Concurrency, failure_streak::FailureStreak};
+use self::{
+    batch_size::BatchSize, concurrency::Concurrency, failure_streak::FailureStreak,
+    rejection_doubt::RejectionDoubt,
+};
 use crate::backoff::{Timing, probe_delay_ms, retry_after_ms};
 
 /// Events are not kept in memory during a pause that is longer than this.
@@ -98,8 +102,7 @@ pub(crate) struct CircuitBreaker {
     recovered_ms: u64,
     /// The time of the last recovery that closed the breaker.
     outage_ended_ms: u64,
-    /// When the sink last accepted an event that it had rejected.
-    pub(crate) rejection_reversed_ms: Option<u64>,
+    pub(crate) rejection_doubt: RejectionDoubt,
     sink_revision: u64,
 }
 
@@ -117,7 +120,7 @@ impl CircuitBreaker {
             recoveries: 0,
             recovered_ms: 0,
             outage_ended_ms: 0,
-            rejection_reversed_ms: None,
+            rejection_doubt: RejectionDoubt::default(),
             sink_revision: 0,
         }
     }

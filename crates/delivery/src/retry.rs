@@ -49,14 +49,11 @@ pub(crate) struct FailureHistory {
     /// The end of the current backoff. An earlier attempt is a probe.
     backoff_until_ms: u64,
     rejections: Option<Rejections>,
-    /// Whether the event has also failed in a way other than a rejection, which makes its rejections less credible.
-    has_other_failures: bool,
 }
 
-/// The rejections of one event.
+/// Consecutive rejections of one event.
 #[derive(Clone, Copy, Debug)]
 struct Rejections {
-    /// The number since the last failure of another kind.
     count: u32,
     first_ms: u64,
     /// The sink's delivery count at the first rejection.
@@ -108,12 +105,15 @@ impl FailureHistory {
         timing: Timing<'_>,
     ) -> Verdict {
         match outcome {
-            Outcome::Delivered { .. } => {
-                if self.rejections.is_some() {
-                    breaker.rejection_reversed_ms = Some(timing.now_ms);
-                }
-                Verdict::Delivered
+            Outcome::Delivered { .. } | Outcome::Retry { .. } if self.rejections.is_some() => {
+                self.rejections = None;
+                breaker.rejection_doubt.contradicted();
             }
+            Outcome::Rejected { .. } if self.rejections.is_some() => breaker.rejection_doubt.repeated(),
+            _ => {}
+        }
+        match outcome {
+            Outcome::Delivered { .. } => Verdict::Delivered,
             Outcome::Withheld => Verdict::Requeue,
             Outcome::Throttled { .. } if !attempt.is_probe => Verdict::Requeue,
             Outcome::Rejected { why } if timing.policy.is_final_rejection(why) => {
@@ -143,10 +143,6 @@ impl FailureHistory {
     ) -> Verdict {
         let Timing { now_ms, policy, .. } = timing;
         self.back_off(breaker, timing);
-        self.has_other_failures = true;
-        if let Some(rejections) = &mut self.rejections {
-            rejections.count = 0;
-        }
         let may_be_outage = self.is_suspect && breaker.has_several_failing_keys();
         if !may_be_outage && policy.attempts_max.is_some_and(|attempts_max| self.attempts >= attempts_max) {
             return Verdict::DeadLetter(Reason::AttemptsExhausted);
@@ -174,10 +170,7 @@ impl FailureHistory {
         let rejections = self.rejections.get_or_insert(first);
         rejections.count += 1;
         let accepts_others = rejections.first_deliveries != breaker.deliveries() && !breaker.is_down();
-        let is_erratic =
-            breaker.rejection_reversed_ms.is_some_and(|at_ms| now_ms < at_ms + policy.rejected_for_min_ms);
-        let count_min = if self.has_other_failures { policy.rejections_min } else { REJECTIONS_CONFIRMED };
-        let is_repeated = rejections.count >= count_min && !is_erratic;
+        let is_repeated = rejections.count >= REJECTIONS_CONFIRMED && !breaker.rejection_doubt.is_erratic();
         let is_persistent = rejections.count >= policy.rejections_min
             && now_ms >= rejections.first_ms + policy.rejected_for_min_ms;
         if accepts_others && is_repeated || is_persistent && (accepts_others || key.is_only_key) {

@@ -148,7 +148,8 @@ impl DeadLetterSender<'_> {
     }
 
     /// Waits for the sink's circuit breaker and limits. Returns `None` if the caller must look up the sink and try
-    /// again. A dead letter has failed before, so its attempts are scheduled as retries and are no evidence of an outage.
+    /// again. A dead letter has failed before, so its attempts are scheduled as retries and are no evidence of an
+    /// outage.
     async fn admit(
         &self,
         stored: &StoredDeadLetter,

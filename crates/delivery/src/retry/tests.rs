@@ -58,29 +58,19 @@ fn rejection_is_final_only_if_it_repeats_while_other_events_are_delivered() {
 }
 
 #[test]
-fn rejection_takes_ten_minutes_for_the_only_key_or_an_erratic_receiver() {
+fn rejection_of_the_only_key_takes_ten_minutes() {
     let mut only_key =
         Retried { key: KeyContext { is_only_key: true, may_be_poison: false }, ..Retried::new() };
     while only_key.fail(400).is_none() {}
     assert!((10 * MINUTE_MS..11 * MINUTE_MS).contains(&only_key.now_ms));
-
-    let mut erratic = Retried::new();
-    let mut reversed = erratic.history;
-    for outcome in [status(400), Outcome::OK] {
-        reversed.record(&outcome, &StartedAttempt::default(), erratic.key, &mut erratic.breaker, timing(0));
-    }
-    while erratic.fail(400).is_none() {
-        erratic.other_key(1, &Outcome::OK);
-    }
-    assert!(erratic.now_ms >= 10 * MINUTE_MS);
 }
 
 #[test]
-fn event_with_other_failures_needs_ten_consecutive_rejections() {
+fn contradicted_rejection_needs_more_confirmation() {
     let mut event = Retried::new();
-    assert_eq!([400, 400, 500].map(|code| event.fail(code)), [None; 3]);
+    assert_eq!([400, 400, 500, 400].map(|code| event.fail(code)), [None; 4]);
     event.other_key(1, &Outcome::OK);
-    assert_eq!((1..).find(|_| event.fail(400).is_some()), Some(10));
+    assert_eq!((1..100).find(|_| event.fail(400).is_some()), Some(4));
 }
 
 #[test]

@@ -102,8 +102,8 @@ impl SubscriptionState {
         self.window.limits.events.saturating_sub(self.busy() + self.window.settled_unreplicated())
     }
 
-    /// Returns what may be sent now. While the breaker is open, a retry is used as the probe only if no untried event is
-    /// available or being read.
+    /// Returns what may be sent now. While the breaker is open, a retry is used as the probe only if no untried event
+    /// is available or being read.
     pub(super) fn allowed(&self, kind: AttemptKind, inputs: &Inputs<'_>) -> Allowed {
         let allowed = inputs.breaker.allowed(kind, inputs.now_ms);
         let has_untried = !self.ready.first_attempts.is_empty()

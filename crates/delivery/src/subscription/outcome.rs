@@ -26,7 +26,8 @@ enum Earlier {
 }
 
 impl SubscriptionState {
-    /// Applies an attempt's outcomes. If `atomic` is true, the receiver gave one response for all events that were sent.
+    /// Applies an attempt's outcomes. If `atomic` is true, the receiver gave one response for all events that were
+    /// sent.
     pub(super) fn finish(
         &mut self,
         attempt: &StartedAttempt,

@@ -293,8 +293,8 @@ impl ParkedKeys {
         keys
     }
 
-    /// Selects the keys to read: expired ones, then untried ones, then retries, each in order of waiting time. The sweep
-    /// starts at the first of them, so that no key starves.
+    /// Selects the keys to read: expired ones, then untried ones, then retries, each in order of waiting time. The
+    /// sweep starts at the first of them, so that no key starves.
     fn next_sweep(&mut self, permissions: &Permissions) -> Vec<KeyScan> {
         let expired = self.index.by_from.range(..(permissions.expire_below, KeyHash(0))).map(|(_, key)| *key);
         let is_unread = |key: &KeyHash| {

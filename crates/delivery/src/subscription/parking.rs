@@ -106,8 +106,8 @@ impl SubscriptionState {
         true
     }
 
-    /// Makes an event available if a probe is due: preferably the first event of the newest untried key, or else that of
-    /// a failing key that has received new events.
+    /// Makes an event available if a probe is due: preferably the first event of the newest untried key, or else that
+    /// of a failing key that has received new events.
     pub(super) fn prepare_probe(&mut self, inputs: &Inputs<'_>) {
         if self.mode != Mode::Active || !inputs.breaker.is_probing(inputs.now_ms) {
             return;

@@ -99,8 +99,8 @@ async fn read_to_end(body: &mut Incoming, excerpt: &mut Vec<u8>) -> BodyEnd {
 
 /// Maps an HTTP status to the outcome for all events in the request.
 ///
-/// A redirect, 401, 403, 404 or 410 may concern the whole endpoint or only one event, so it is retried. Delivery detects
-/// an outage if other events fail too.
+/// A redirect, 401, 403, 404 or 410 may concern the whole endpoint or only one event, so it is retried. Delivery
+/// detects an outage if other events fail too.
 fn outcome(status: StatusCode, after: Option<Duration>, excerpt: &[u8]) -> Outcome {
     if status.is_success() {
         return Outcome::Delivered { status: status.as_u16() };
