@@ -150,6 +150,7 @@ fn dropped_ticket_wakes_workers_that_wait_for_capacity() {
     let shared = SharedBreaker::new(1);
     let started = start(&mut shared.lock(), Some(1), 0);
     let watch = shared.watch();
-    drop(shared.ticket(started));
+    drop(shared.clone().ticket(started));
     assert!(watch.has_changed().unwrap());
+    drop(shared);
 }
