@@ -126,12 +126,9 @@ pub(crate) fn is_unknown(rejection: &Status) -> bool {
 
 /// Returns the final status of an event that was rejected after an earlier attempt had an unknown outcome.
 pub(crate) fn after_unknown_outcome(rejection: Status) -> Status {
-    // A rejection of the event's content applies to the earlier attempts too.
-    let is_invalid = matches!(
-        rejection.code(),
-        Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition | Code::AlreadyExists
-    );
-    if is_invalid || is_unknown(&rejection) {
+    // A conflict shows that the ID belongs to a different event. Any other rejection, even a validation error, may be
+    // due to a change since the earlier attempt.
+    if rejection.code() == Code::AlreadyExists || is_unknown(&rejection) {
         return rejection;
     }
     let message = format!(

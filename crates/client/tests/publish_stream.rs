@@ -314,7 +314,9 @@ async fn retry_timeout_reports_the_root_cause_and_later_events_fail_fast() {
 
 #[tokio::test]
 async fn event_that_may_be_stored_is_never_reported_as_rejected() {
-    for is_disconnect in [false, true] {
+    let no_leader = rejection(Code::Unavailable, "NO_LEADER", Some(1));
+    let discontinued = rejection(Code::FailedPrecondition, "EVENT_TYPE_DISCONTINUED", None);
+    for (is_disconnect, last) in [(false, &no_leader), (true, &no_leader), (true, &discontinued)] {
         let fake = fake(32);
         if is_disconnect {
             fake.state().cuts = 1;
@@ -332,12 +334,12 @@ async fn event_that_may_be_stored_is_never_reported_as_rejected() {
             next = stream.next() => panic!("{next:?}"),
         }
         // The resend is rejected after the retries have timed out.
-        fake.state().rejection = rejection(Code::Unavailable, "NO_LEADER", Some(1));
+        fake.state().rejection = last.clone();
         fake.state().reject_every = Some(1);
         let mut stream = stream.retry_for(Duration::ZERO);
         let status = stream.next().await.unwrap().unwrap().outcome.unwrap_err();
         assert_eq!(fake.state().logs[&0], ["0"]);
         assert_eq!(status.get_details_error_info().unwrap().reason, "OUTCOME_UNKNOWN");
-        assert!(status.message().contains("NO_LEADER"), "{status}");
+        assert!(status.message().contains(last.message.as_str()), "{status}");
     }
 }
