@@ -145,12 +145,12 @@ impl SubscriptionState {
         }
     }
 
-    /// Returns true if events with other keys may be unsettled.
+    /// Returns true if events with other keys may be unsettled for the current sink.
     fn has_other_keys(&self, key: KeyHash) -> bool {
         let parked = self.parked_keys.len() - usize::from(self.parked_keys.get(key).is_some());
         parked > 0
             || !self.window.unloaded().is_empty()
-            || !self.position.is_live()
+            || self.position.lagging_at().is_some_and(|next| !self.position.is_for_later_sink(next))
             || self.window.unsettled().any(|event| event.key != key)
     }
 

@@ -59,6 +59,20 @@ async fn a_parked_key_takes_no_later_event_to_the_old_sink() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rejected_last_event_of_a_draining_sink_is_dead_lettered() {
+    let world = World::new().await;
+    let orders = world.subscribe("old", &["order"]).await;
+    world.sink("old").down();
+    world.publish("order", &["poison"], 0..1).await;
+    drain_to(&world, &orders, "new").await;
+    world.publish("order", &KEYS, 1..11).await;
+    world.sink("old").fail_key(KeyHash::of("poison"), rejected());
+    world.sink("old").up();
+    assert_eq!(world.settled(&orders, 11).await.dead_lettered, 1);
+    check_got(&world, "new", 1..11);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleting_a_sink_that_never_drains_moves_its_events() {
     let world = World::new().await;
     let orders = world.subscribe("old", &["order"]).await;
