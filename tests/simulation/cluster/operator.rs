@@ -39,7 +39,7 @@ impl Cluster {
                     self.seek(account, subscription).await;
                 }
                 0..3 => {
-                    let repointed = repoint(&incarnation.node, account, subscription, number, rng.chance(50));
+                    let repointed = repoint(&incarnation.node, account, subscription, number);
                     let repointed = timeout(CALL_TIMEOUT, repointed).await;
                     world.trace.add(format_args!("{}: repoint: {repointed:?}", subscription.route.path));
                     if matches!(repointed, Ok(Ok(()))) {
@@ -80,21 +80,18 @@ impl Cluster {
 }
 
 /// Moves the subscription to a new sink with the same URL path, so that the delivery invariants span both sinks.
+///
+/// The old sink is not drained. Its last events could all be rejected, which would block the new sink.
 async fn repoint(
     node: &Node,
     account: &Account,
     subscription: &RoutedSubscription,
     sink_number: u32,
-    drains_old_sink: bool,
 ) -> Result<(), ControlError> {
     let sink =
         node.control.create_sink(account.tenant, sink_settings(subscription.route, sink_number)).await?;
     let updated = node.control.update_subscription(account.tenant, &subscription.id, "", |stored| {
-        Ok(SubscriptionSettings {
-            sink_id: sink.id.to_string(),
-            drains_old_sink,
-            ..SubscriptionSettings::of(stored)
-        })
+        Ok(SubscriptionSettings { sink_id: sink.id.to_string(), ..SubscriptionSettings::of(stored) })
     });
     updated.await.map(drop)
 }

@@ -199,12 +199,13 @@ impl Forwarder {
         if appends.is_empty() {
             return;
         }
-        let newer = self.queue.len();
         appends.into_values().rev().for_each(|append| self.queue.push_front(append));
-        if planted(Bug::ResendOvertaken) {
-            self.queue.rotate_right(newer);
-        }
         self.parts.stop.run_until_cancelled(sleep(RESEND_DELAY)).await;
+        if planted(Bug::ResendOvertaken)
+            && let Ok(newer) = self.inbox.try_recv()
+        {
+            self.queue.push_front(newer);
+        }
     }
 
     fn reject(&self, request: Request) {
