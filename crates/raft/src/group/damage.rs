@@ -9,6 +9,7 @@ use fanfare_environment::Environment;
 use fanfare_log::ReadError;
 use futures_util::future::join_all;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     engine::entry::log_id_of,
@@ -103,20 +104,27 @@ fn is_dispensable(own: ReplicaId, leader: ReplicaId, others: &[(ReplicaId, Optio
 }
 
 /// Waits until the log of a replica that was reset has reached the vote floor, and then removes the floor.
+///
+/// Fails if `stop` is cancelled first. Do not drop the future instead: a write to the floor's file could then outlive
+/// the replica, and undo the floor of a later reset.
 pub(crate) async fn finish_rebuild(
     floor: Arc<VoteFloor>,
     calls: Arc<PeerCalls>,
     environment: Environment,
+    stop: CancellationToken,
 ) -> std::io::Result<()> {
     let log = &calls.leadership.applier.log;
     while !floor.is_reached_by(log.bounds().last.map(log_id_of)) {
-        sleep(REBUILD_POLL).await;
+        if stop.run_until_cancelled(sleep(REBUILD_POLL)).await.is_none() {
+            return Err(std::io::ErrorKind::Interrupted.into());
+        }
         // An estimated floor may be beyond the end of the leader's log.
         let role = *calls.leadership.role.borrow();
         if let Role::Follower { leader } = role
             && let Some(end) = calls.status(leader).await.and_then(|status| status.leader_end)
         {
-            floor.lower_to(end);
+            let floor = floor.clone();
+            environment.run_blocking(move || floor.lower_to(end)).await.map_err(std::io::Error::other)?;
         }
     }
     // Requests complete in order, so this waits until the earlier appends are synced.

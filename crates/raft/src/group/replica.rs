@@ -101,7 +101,7 @@ impl Replica {
         let environment = host.environment().clone();
 
         let store = host.store().clone();
-        let vote_floor = environment.run_blocking(move || VoteFloor::load(store, group)).await;
+        let vote_floor = environment.run_blocking(move || VoteFloor::open(store, group)).await;
         let vote_floor = Arc::new(vote_floor.map_err(|e| open_error(e.to_string()))?);
         let applier = recover(host, group, &log, machine).await?;
         let append_throttle = AppendThrottle { throttle: host.throttle(), engine: Arc::default() };
@@ -244,7 +244,8 @@ impl Replica {
         let rebuild = self.vote_floor.get().map(|floor| {
             let Identity { group, replica } = self.identity;
             tracing::warn!(%group, %replica, %floor, "the replica is being rebuilt and needs a leader with a complete log");
-            finish_rebuild(self.vote_floor.clone(), self.calls.clone(), self.environment.clone())
+            let (environment, stop) = (self.environment.clone(), self.stop.clone());
+            finish_rebuild(self.vote_floor.clone(), self.calls.clone(), environment, stop)
         });
         let effective =
             self.raft.with_raft_state(|state| voters(state.membership_state.effective().membership()));
@@ -257,14 +258,15 @@ impl Replica {
             return Ok(());
         }
         // A candidate votes for itself, which would violate the lease or the floor like any other vote.
-        let raft = self.raft.clone();
-        self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(async move {
-            // A rebuild fails only if the store does, which the store reports.
-            if OptionFuture::from(rebuild).await.transpose().is_ok() {
-                OptionFuture::from(no_votes_until.map(time::sleep_until)).await;
+        let (raft, stop) = (self.raft.clone(), self.stop.clone());
+        self.tasks.spawn(async move {
+            // A rebuild fails only at shutdown or if the store does, which the store reports.
+            let is_complete = OptionFuture::from(rebuild).await.transpose().is_ok();
+            let lease_expiry = OptionFuture::from(no_votes_until.map(time::sleep_until));
+            if is_complete && stop.run_until_cancelled(lease_expiry).await.is_some() {
                 raft.runtime_config().elect(true);
             }
-        }));
+        });
         Ok(())
     }
 

@@ -55,6 +55,10 @@ impl LogStorage {
         &self.applier.log
     }
 
+    fn is_applied(&self, index: u64) -> bool {
+        self.applier.progress.lock().applied.is_some_and(|applied| applied.index >= index)
+    }
+
     /// Fails the group if a truncation would remove applied entries, which are committed and cannot be undone.
     fn check_truncation(&self, last_kept: Option<u64>) -> io::Result<()> {
         let applied = self.applier.progress.lock().applied.map(|applied| applied.index);
@@ -175,15 +179,16 @@ impl RaftLogReader<Types> for LogStorage {
         if start >= end {
             return Ok(Vec::new());
         }
-        match self.read(start, end, REPLICATION_BYTES_MAX).await {
-            // An error would stop the engine, and the group would lose this replica's vote and its intact entries.
+        let read = self.read(start, end, REPLICATION_BYTES_MAX).await;
+        let is_damaged = matches!(read, Err(ReadError::Corrupt { .. } | ReadError::Io { .. }));
+        // An error stops the engine. That is right if this leader has yet to apply the entries, because it could
+        // neither commit them nor hand over. Otherwise the group would needlessly lose its vote and intact entries.
+        if is_damaged && self.is_applied(start) {
             // Given no entries, openraft sends a heartbeat and tries again. The log has recorded the damage.
-            Err(ReadError::Corrupt { .. } | ReadError::Io { .. }) => {
-                tokio::time::sleep(DAMAGE_RETRY).await;
-                Ok(Vec::new())
-            }
-            read => entries(read.map_err(io::Error::other)?),
+            tokio::time::sleep(DAMAGE_RETRY).await;
+            return Ok(Vec::new());
         }
+        entries(self.record_read_error(read)?)
     }
 
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend

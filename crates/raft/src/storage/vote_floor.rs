@@ -25,32 +25,53 @@ pub(crate) struct VoteFloor {
     store: Store,
     group: GroupId,
     floor: Mutex<Option<LogId>>,
+    /// True if the replica has not run since the floor was computed, so that it cannot have acknowledged anything else.
+    is_current: bool,
 }
 
 impl VoteFloor {
     /// Loads the floor. If its file is damaged, assumes the highest possible one. Blocking.
     pub(crate) fn load(store: Store, group: GroupId) -> io::Result<Self> {
-        let floor = match store.load_file(&file_name(group)) {
-            Ok(None) => None,
-            Ok(Some((VERSION, bytes))) => Some(decode(&bytes).map_err(io::Error::other)?),
+        let (floor, is_current) = match store.load_file(&file_name(group)) {
+            Ok(None) => (None, false),
+            Ok(Some((VERSION, bytes))) => {
+                let (floor, is_current) = decode(&bytes).map_err(io::Error::other)?;
+                (Some(floor), is_current)
+            }
             Ok(Some((version, _))) => {
                 return Err(io::Error::other(OpenError::Newer { path: file_name(group), version }));
             }
-            Err(error) if error.is_damage() => upper_bound(&store, group, LastFrame::Unknown)?,
+            Err(error) if error.is_damage() => (upper_bound(&store, group, LastFrame::Unknown)?, false),
             Err(error) => return Err(io::Error::other(error)),
         };
-        Ok(Self { store, group, floor: Mutex::new(floor) })
+        Ok(Self { store, group, floor: Mutex::new(floor), is_current })
+    }
+
+    /// Loads the floor of a replica that is about to run, and durably records that it is no longer current. Blocking.
+    pub(crate) fn open(store: Store, group: GroupId) -> io::Result<Self> {
+        let loaded = Self::load(store, group)?;
+        if let Some(floor) = loaded.get().filter(|_| loaded.is_current) {
+            loaded.save(floor, false).map_err(io::Error::other)?;
+        }
+        Ok(Self { is_current: false, ..loaded })
     }
 
     /// Durably raises the floor to cover the group's log, which must not be open. Blocking.
     pub(crate) fn cover_log(self) -> io::Result<()> {
-        let Self { store, group, floor } = self;
-        let last = upper_bound(&store, group, store.last_frame(&group.to_string()))?;
+        // An interrupted reset may have moved the end of the log away, so a new estimate would be needlessly high.
+        if self.is_current {
+            return Ok(());
+        }
+        let last = upper_bound(&self.store, self.group, self.store.last_frame(&self.group.to_string()))?;
         // An earlier rebuild may not have reached its floor yet.
-        let Some(floor) = floor.into_inner().max(last) else { return Ok(()) };
-        let mut bytes = Vec::new();
+        let Some(floor) = self.get().max(last) else { return Ok(()) };
+        self.save(floor, true).map_err(io::Error::other)
+    }
+
+    fn save(&self, floor: LogId, is_current: bool) -> Result<(), Fatal> {
+        let mut bytes = vec![u8::from(is_current)];
         encoding::put_log_id(&mut bytes, &floor);
-        store.save_file(&file_name(group), VERSION, &bytes).map_err(io::Error::other)
+        self.store.save_file(&file_name(self.group), VERSION, &bytes)
     }
 
     pub(crate) fn get(&self) -> Option<LogId> {
@@ -62,12 +83,14 @@ impl VoteFloor {
         last >= self.get()
     }
 
-    /// Lowers the floor to `end` if both are in the same term. `end` must be the last log id of that term's leader,
-    /// read after the log was discarded. The replica cannot have acknowledged anything beyond it.
-    pub(crate) fn lower_to(&self, end: LogId) {
-        if let Some(floor) = self.floor.lock().as_mut().filter(|floor| floor.leader_id == end.leader_id) {
-            floor.index = floor.index.min(end.index);
+    /// Durably lowers the floor to `end` if both are in the same term. `end` must be the last log id of that term's
+    /// leader, read after the log was discarded. The replica cannot have acknowledged anything beyond it. Blocking.
+    pub(crate) fn lower_to(&self, end: LogId) -> Result<(), Fatal> {
+        if self.get().is_some_and(|floor| floor.leader_id == end.leader_id && floor.index > end.index) {
+            self.save(end, false)?;
+            *self.floor.lock() = Some(end);
         }
+        Ok(())
     }
 
     /// Durably removes the floor. Blocking.
@@ -90,10 +113,11 @@ fn upper_bound(store: &Store, group: GroupId, last: LastFrame) -> io::Result<Opt
     Ok(vote.transpose().map_err(io::Error::other)?.map(|vote| LogId { leader_id: vote.leader_id, index }))
 }
 
-fn decode(mut from: &[u8]) -> Result<LogId, Malformed> {
+fn decode(mut from: &[u8]) -> Result<(LogId, bool), Malformed> {
+    let is_current = codec::take_bool(&mut from)?;
     let floor = encoding::take_log_id(&mut from)?;
     codec::finish(from, "vote floor")?;
-    Ok(floor)
+    Ok((floor, is_current))
 }
 
 fn file_name(group: GroupId) -> String {

@@ -4,20 +4,20 @@ use std::{path::PathBuf, sync::Arc};
 
 use fanfare_environment::Environment;
 use fanfare_log::{MemoryFileSystem, RollPolicy, memory::Keep};
-use openraft::raft::VoteRequest;
+use openraft::{RaftLogReader, raft::VoteRequest};
 use tokio::time::timeout;
 
 use super::{
     cluster::{assert_same, join, leader, leave, publish, sum, three_on},
-    node::{DEADLINE, Files, GROUP, Node, eventually, member},
-    recovery::with_entries,
+    node::{DEADLINE, Files, GROUP, Node, applier, eventually, member},
+    recovery::{with_entries, with_entries_in},
 };
 use crate::{
     Host, NoPeers, PeerError, ReplicaId, Role,
     engine::entry::{LeaderId, LogId, NodeAddress, Vote, log_id_of},
     id::Identity,
     reset_replica,
-    storage::vote_floor::VoteFloor,
+    storage::{log_storage::LogStorage, vote_floor::VoteFloor},
     transport::{memory::MemoryNetwork, peer::TrafficClass, rpc},
 };
 
@@ -142,7 +142,10 @@ async fn reset_replica_keeps_its_vote_and_rejects_candidates_that_lack_its_entri
         (sum(&three.nodes[0]), log_id_of(three.nodes[0].group.log().bounds().last.unwrap()));
     let (damaged, complete) = (three.stop_last().await, three.stop_last().await);
     damage_and_reset(&damaged.1, FRAME_BYTE).await;
-    // A second reset must not lower the floor.
+    // A second reset, after the replica has run, must not lower the floor.
+    let store = Files::over(damaged.1.clone()).store();
+    VoteFloor::open(store.clone(), GROUP).unwrap();
+    store.close();
     assert!(reset(&Files::over(damaged.1.clone())).await);
     three.restart(damaged).await;
     three.restart(behind).await;
@@ -170,7 +173,14 @@ async fn replica_with_an_unknown_log_end_is_rebuilt_within_the_same_term() {
     let (replica, _) = three.stop_last().await;
     damage_and_reset(&crashed, HEADER_BYTE).await;
     let store = Files::over(crashed.clone()).store();
-    assert_eq!(VoteFloor::load(store.clone(), GROUP).unwrap().get().map(|floor| floor.index), Some(u64::MAX));
+    let floor = VoteFloor::load(store.clone(), GROUP).unwrap().get().unwrap();
+    assert_eq!(floor.index, u64::MAX);
+    // Only the leader of the same term lowers the floor, and the result survives a restart.
+    let (earlier, lowered) = (LeaderId { term: 0, node_id: 0 }, LogId { index: 1_000, ..floor });
+    for (end, expected) in [(LogId { leader_id: earlier, index: 1 }, floor), (lowered, lowered)] {
+        VoteFloor::open(store.clone(), GROUP).unwrap().lower_to(end).unwrap();
+        assert_eq!(VoteFloor::load(store.clone(), GROUP).unwrap().get(), Some(expected));
+    }
     store.close();
     three.restart((replica, crashed)).await;
     three.assert_rebuilt().await;
@@ -195,7 +205,16 @@ async fn crash_during_a_reset_loses_neither_the_vote_nor_the_floor() {
             let kept = log.ok().and_then(|log| log.bounds().last).map(log_id_of);
             assert!(VoteFloor::load(store.clone(), GROUP).unwrap().get().max(kept) >= last, "{scenario}");
             assert_eq!(store.log_vote(&GROUP.to_string()), vote, "{scenario}");
+            let floor = VoteFloor::load(store.clone(), GROUP).unwrap().get();
             store.close();
+            // Repeating an interrupted reset must not replace the exact floor with an estimate.
+            if floor.is_some() {
+                let files = Files::over(fs);
+                assert!(reset(&files).await, "{scenario}");
+                let store = files.store();
+                assert_eq!(VoteFloor::load(store.clone(), GROUP).unwrap().get(), floor, "{scenario}");
+                store.close();
+            }
         }
     }
 }
@@ -232,6 +251,25 @@ async fn leader_that_finds_damage_hands_over_and_keeps_voting() {
     publish(intact, intact.leading().await, 1).await;
     assert_same(new, intact, 0).await;
     assert!(!damaged.group.should_reset().await, "the others have no quorum without it");
+}
+
+#[tokio::test]
+async fn unreadable_entry_stops_replication_only_if_it_is_not_applied() {
+    let fs = MemoryFileSystem::default();
+    let (node, _) = with_entries_in(Files::over(fs.clone()), 10).await;
+    let files = node.stop().await;
+    let store = files.store();
+    let log = files.log(&store, 1);
+    fs.fail_reads(&segments(&fs)[0], 0..u64::MAX);
+    for is_applied in [true, false] {
+        let applier = applier(&store, &log);
+        applier.progress.lock().applied = log.bounds().last.map(log_id_of).filter(|_| is_applied);
+        let mut storage = LogStorage::new(&applier, Environment::system());
+        let read = storage.limited_get_log_entries(1, 5).await;
+        assert_eq!(read.ok().map(|entries| entries.len()), is_applied.then_some(0));
+        assert_eq!(applier.failure.get().is_none(), is_applied);
+    }
+    store.close();
 }
 
 #[tokio::test]
