@@ -15,7 +15,7 @@ use crate::Directory;
 pub(crate) enum ReportedState {
     Leader = 0,
     Voter = 1,
-    /// The replica is running, but is not a voter yet.
+    /// The replica is running, but is not a voter yet or needs to be rebuilt.
     Joining = 2,
     /// The replica is damaged or has stopped.
     Failed = 3,
@@ -80,7 +80,9 @@ fn state_of(partition: &Partition, replica: Option<ReplicaId>) -> ReportedState 
         ReportedState::Failed
     } else if matches!(role, Role::Leader { .. }) {
         ReportedState::Leader
-    } else if replica.is_some_and(|replica| partition.members().voters.contains(&replica)) {
+    } else if partition.is_intact()
+        && replica.is_some_and(|replica| partition.members().voters.contains(&replica))
+    {
         ReportedState::Voter
     } else {
         ReportedState::Joining
