@@ -17,6 +17,7 @@ pub struct FairLimiter<O: Owner>(Arc<Mutex<State<O>>>);
 struct State<O: Owner> {
     limit: u64,
     owner_max: u64,
+    family_max: u64,
     held: Ledger<O>,
     /// Each owner's waiters, oldest first. No queue is empty.
     waiters: BTreeMap<O, VecDeque<Waiter<O>>>,
@@ -58,11 +59,20 @@ impl<O: Owner> FairLimiter<O> {
         Self(Arc::new(Mutex::new(State {
             limit: limit as u64,
             owner_max: owner_max as u64,
+            family_max: u64::MAX,
             held: Ledger::default(),
             waiters: BTreeMap::new(),
             turns: VecDeque::new(),
             next_ticket: 0,
         })))
+    }
+
+    /// Creates a limiter with a total capacity of `limit`, of which one family can hold at most `family_max`.
+    #[must_use]
+    pub fn with_family_max(limit: usize, family_max: usize) -> Self {
+        let limiter = Self::new(limit, family_max);
+        limiter.0.lock().family_max = family_max as u64;
+        limiter
     }
 
     /// Returns a permit for `amount`, which may be 0, or `None` if that would exceed the owner's share.
@@ -140,7 +150,9 @@ impl<O: Owner> FairLimiter<O> {
 impl<O: Owner> State<O> {
     fn fits(&self, owner: O, amount: usize) -> bool {
         let (usage, amount) = (self.held.usage(owner), amount as u64);
-        amount <= self.owner_max - usage.account && usage.fits(amount, self.limit)
+        amount <= self.owner_max - usage.account
+            && amount <= self.family_max - usage.family
+            && usage.fits(amount, self.limit)
     }
 
     fn take(&mut self, owner: O, amount: usize) -> bool {

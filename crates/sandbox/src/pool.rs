@@ -41,7 +41,6 @@ pub(crate) type StartWorker = Box<dyn Fn() -> io::Result<Box<dyn Connection>> + 
 
 /// The work for one turn.
 pub(crate) struct Job {
-    /// The top-level account.
     pub(crate) owner: AccountId,
     pub(crate) source: Source,
     pub(crate) compile_time_max: Duration,
@@ -128,7 +127,7 @@ impl Pool {
 
 struct Worker {
     connection: Box<dyn Connection>,
-    /// The top-level account that used the worker last.
+    /// The account that used the worker last.
     owner: AccountId,
     slots: HashMap<ProgramId, u32>,
     source_bytes: usize,

@@ -81,7 +81,7 @@ impl Sandbox {
         Self(Arc::new(Shared {
             workers: options.workers,
             pool: Pool::new(start),
-            turns: FairLimiter::new(options.workers, options.account_workers_max),
+            turns: FairLimiter::with_family_max(options.workers, options.account_workers_max),
             throttle: Mutex::default(),
             is_unavailable: AtomicBool::new(false),
             environment,
@@ -95,7 +95,7 @@ impl Sandbox {
         source: &Source,
     ) -> Result<(), Failure<P::Error>> {
         let deadline = Instant::now() + WAIT_MAX;
-        self.take_turn::<P>(account.family(), source, &[], COMPILE_TIME_MAX, deadline).await.map(drop)
+        self.take_turn::<P>(account, source, &[], COMPILE_TIME_MAX, deadline).await.map(drop)
     }
 
     /// Runs a program on each input, and returns one result per input, in order. An input that exceeds a limit does not
@@ -110,8 +110,7 @@ impl Sandbox {
         let mut results = Vec::with_capacity(inputs.len());
         while results.len() < inputs.len() {
             let remaining = &inputs[results.len()..];
-            match self.take_turn::<P>(account.family(), source, remaining, RECOMPILE_TIME_MAX, deadline).await
-            {
+            match self.take_turn::<P>(account, source, remaining, RECOMPILE_TIME_MAX, deadline).await {
                 Ok(finished) => results.extend(finished),
                 Err(failure) => results.extend(iter::repeat_n(failure, remaining.len()).map(Err)),
             }

@@ -179,7 +179,7 @@ async fn program_that_keeps_crashing_is_throttled_for_its_account_only() {
     let throttled = Err(Failure::Busy(Busy::Throttled { retry_after: Duration::from_secs(10) }));
     let results = run(&sandbox, account(1), "x", &["spin"; 4]).await;
     assert_eq!(results, [CULPRIT, CULPRIT, CULPRIT, throttled.clone()]);
-    assert_eq!(run(&sandbox, account(1).in_family([9; 16]), "x", &["a"]).await[0], throttled);
+    assert_eq!(run(&sandbox, account(1).in_family([9; 16]), "x", &["a"]).await, [ok("xa")]);
     assert_eq!(run(&sandbox, account(1), "y", &["a"]).await, [ok("ya")]);
     assert_eq!(run(&sandbox, account(2), "x", &["a"]).await, [ok("xa")]);
     advance(Duration::from_secs(10)).await;
@@ -205,6 +205,28 @@ async fn subaccounts_and_cancelled_calls_count_against_one_share() {
     advance(Duration::from_secs(5)).await;
     assert_eq!(calls.join_all().await, vec![[Err(Failure::Busy(Busy::Overloaded))]; 4]);
     drop(gate);
+}
+
+#[tokio::test(start_paused = true)]
+#[expect(clippy::await_holding_lock, reason = "the lock blocks a worker thread, not this task")]
+async fn subaccount_does_not_wait_for_the_whole_queue_of_its_sibling() {
+    let (sandbox, machine) = sandbox();
+    let gate = machine.gate.write();
+    tokio::select! {
+        _ = run(&sandbox, account(1), "", &["wait"]) => panic!("the gate is closed"),
+        () = machine.waiting.notified() => {}
+    }
+    let mut calls = JoinSet::new();
+    // The size of a batch identifies its account.
+    let sibling = account(1).in_family([9; 16]);
+    for (owner, size) in [(account(1), 2), (account(1), 2), (account(1), 2), (sibling, 3)] {
+        let sandbox = sandbox.clone();
+        calls.spawn(async move { run(&sandbox, owner, "", &["a"; 3][..size]).await });
+    }
+    tokio::task::yield_now().await;
+    drop(gate);
+    calls.join_all().await;
+    assert_eq!(*machine.batches.lock(), [1, 2, 3, 2, 2]);
 }
 
 #[tokio::test(start_paused = true)]

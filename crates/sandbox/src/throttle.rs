@@ -12,7 +12,7 @@ const BURST: u32 = 3;
 /// A throttled program may crash once per interval.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// The key includes the top-level account, because accounts can share a program, such as a system schema.
+/// The key includes the account, because accounts can share a program, such as a system schema.
 pub(crate) type ThrottleKey = (AccountId, ProgramId);
 
 /// A leaky bucket for each program that crashed recently.
