@@ -102,7 +102,10 @@ impl<'a> PinnedEvent<'a> {
             return ControlFlow::Break(Ok(None));
         }
         // The event was published before its type had a schema, and is not in the format that the receiver expects.
-        if !is_json_content(event.text_attribute("datacontenttype")) {
+        // As in publishing, bytes without a content type are opaque.
+        let content_type = event.text_attribute("datacontenttype");
+        if !is_json_content(content_type) || (content_type.is_none() && matches!(event.data, Data::Binary(_)))
+        {
             let problem = format!("datacontenttype is not JSON, as schema {schema_id} describes it");
             return ControlFlow::Break(Err(problem));
         }
@@ -171,6 +174,19 @@ mod tests {
         Bytes::from(
             [field(1, "1"), field(2, "/test"), field(7, data), field(3, "1.0"), field(4, "order")].concat(),
         )
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn bytes_without_a_content_type_do_not_pass_as_json() {
+        let pin = SchemaPin::new("order", 1, "{}".into());
+        let mut stored = event("{}").to_vec();
+        // Change the tag of `text_data` to that of `binary_data`.
+        let tag = stored.iter().position(|byte| *byte == ((7 << 3) | 2)).unwrap();
+        stored[tag] = (6 << 3) | 2;
+        let events = [PinnedEvent { pin: &pin, bytes: &stored, append_time: Timestamp(0) }];
+        let schemas = SchemaService::in_process(Environment::system());
+        let mut results = check_pins(&schemas, AccountId::from_bytes([1; 16]), &events).await;
+        assert!(results.remove(0).unwrap_err().contains("datacontenttype is not JSON"));
     }
 
     #[tokio::test(start_paused = true)]
