@@ -5,6 +5,7 @@
 //! service, so their results agree. Nothing is fetched over the network: a reference to another document is rejected.
 
 mod algebra;
+mod cache;
 mod compatibility;
 mod diff;
 mod document;

@@ -6,12 +6,12 @@ use fanfare_environment::Environment;
 use fanfare_model::{AccountId, Compatibility, Data};
 use fanfare_sandbox::{Busy, Failure, Program, ProgramKind, Sandbox, Source};
 use futures_util::future::join_all;
-use parking_lot::RwLock;
+use parking_lot::Mutex;
 
 use crate::{
+    cache::{Cache, address},
     compatibility::{IncompatibleVersions, Requirement},
     error::{DataError, SchemaError, ValidationError},
-    linear::LinearSchema,
     projection::{Projection, Projector},
     validator::CompiledSchema,
 };
@@ -20,8 +20,6 @@ use crate::{
 pub const PROGRAMS: &[ProgramKind] =
     &[ProgramKind::of::<CompiledSchema>(), ProgramKind::of::<Projector>(), ProgramKind::of::<Comparison>()];
 
-/// The total size of its documents at which the cache is cleared.
-const CACHE_BYTES_MAX: usize = 4 << 20;
 /// The number of bytes to process before yielding to other tasks.
 const BYTES_PER_TURN: usize = 128 << 10;
 /// The size that even the smallest document or event counts as.
@@ -31,20 +29,7 @@ const ITEM_BYTES_MIN: usize = 256;
 #[derive(Clone)]
 pub struct SchemaService {
     sandbox: Sandbox,
-    cache: Arc<RwLock<Cache>>,
-}
-
-/// The key is the document's address, which the entry's source keeps alive. A schema that is deleted and registered
-/// again under the same name therefore never gets the old entry.
-#[derive(Default)]
-struct Cache {
-    by_address: HashMap<usize, Arc<Prepared>>,
-    size_bytes: usize,
-}
-
-struct Prepared {
-    source: Source,
-    linear: Option<LinearSchema>,
+    cache: Arc<Mutex<Cache>>,
 }
 
 impl SchemaService {
@@ -146,7 +131,9 @@ impl SchemaService {
         let mut jobs = Vec::new();
         let mut budget = Budget::default();
         for group in group_by_document(events) {
-            let schema = self.prepare(events[group[0]].0, &mut budget).await;
+            let document = events[group[0]].0;
+            budget.spend(document.len()).await;
+            let schema = self.cache.lock().prepare(account, document);
             let (mut indexes, mut inputs) = (Vec::new(), Vec::new());
             for index in group {
                 let json = json_bytes(events[index].1);
@@ -161,7 +148,7 @@ impl SchemaService {
                 }
             }
             if !inputs.is_empty() {
-                let source = schema.source.clone();
+                let source = schema.source;
                 jobs.push(async move { (indexes, self.sandbox.run::<P>(account, &source, &inputs).await) });
             }
         }
@@ -173,22 +160,6 @@ impl SchemaService {
             }
         }
         results
-    }
-
-    async fn prepare(&self, document: &Arc<str>, budget: &mut Budget) -> Arc<Prepared> {
-        if let Some(prepared) = self.cache.read().by_address.get(&address(document)) {
-            return prepared.clone();
-        }
-        budget.spend(document.len()).await;
-        let prepared =
-            Arc::new(Prepared { source: Source::new(document.clone()), linear: LinearSchema::new(document) });
-        let mut cache = self.cache.write();
-        if cache.size_bytes > CACHE_BYTES_MAX {
-            *cache = Cache::default();
-        }
-        cache.size_bytes += document.len().max(ITEM_BYTES_MIN);
-        cache.by_address.insert(address(document), prepared.clone());
-        prepared
     }
 }
 
@@ -218,10 +189,6 @@ fn group_by_document(events: &[(&Arc<str>, Data<'_>)]) -> Vec<Vec<usize>> {
         groups[number].push(index);
     }
     groups
-}
-
-fn address(document: &Arc<str>) -> usize {
-    Arc::as_ptr(document).addr()
 }
 
 fn json_bytes(data: Data<'_>) -> Result<&[u8], DataError> {
