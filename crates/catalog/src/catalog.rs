@@ -158,6 +158,7 @@ impl Catalog {
         let group = Box::pin(open_group(host, log.clone(), machine, &options)).await?;
         let requests = group.forwarded_requests();
         let keys = options.encryption_keys.clone();
+        // `open_group` has just confirmed with the leader that this replica is up to date.
         let current_at = Arc::new(time::Instant::now().into());
         let changes =
             ChangeProposer { group, views: views.clone(), applied: applied.clone(), keys, current_at };

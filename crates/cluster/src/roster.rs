@@ -43,6 +43,12 @@ impl Roster {
         self.cluster.replaced.contains(&BrokerId(node))
     }
 
+    /// Returns whether `node` is in the catalog, or is an initial member that has not been replaced.
+    pub(crate) fn is_known(&self, node: u64) -> bool {
+        self.cluster.brokers.contains_key(&BrokerId(node))
+            || InitialMembers::is_initial_member(node) && !self.is_replaced(node)
+    }
+
     /// Checks that `peer`, which has presented the cluster's id, may send messages.
     ///
     /// An unknown node is admitted while the roster is not current. It could be a replacement that this node has not

@@ -287,7 +287,10 @@ impl Handshake {
         stream.write_all(&response.finish()).await?;
         stream.flush().await?;
         checked?;
-        self.clock.record_peer_time(hello.from.node, hello.unix_ms);
+        // A node that was admitted only because the roster is stale must not influence the cluster's time.
+        if self.roster.read().is_known(hello.from.node) {
+            self.clock.record_peer_time(hello.from.node, hello.unix_ms);
+        }
         Ok(class
             .map_or(ConnectionPurpose::Query, |class| ConnectionPurpose::Peer { peer: hello.from, class }))
     }

@@ -4,7 +4,7 @@ use std::{fs, path::Path, time::Duration};
 
 use bytes::Bytes;
 use fanfare_catalog::ClusterView;
-use fanfare_environment::Environment;
+use fanfare_environment::{Clock, Environment, ManualClock};
 use fanfare_log::{MemoryFileSystem, Payload, Store, StoreOptions};
 use fanfare_model::{AccountId, BrokerId, EventIdHash, KeyHash, PartitionId, ReplicaId};
 use fanfare_partition::{
@@ -212,6 +212,21 @@ async fn unexpected_peers_are_rejected_with_the_same_reason_at_both_ends() {
     ] {
         let (dialed, accepted) = run_handshake(&client, to, &own).await;
         assert!(dialed.contains(expected) && accepted == dialed, "{dialed:?} {accepted:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_known_nodes_influence_the_cluster_clock() {
+    let at = |node, unix_ms| {
+        let clock = Arc::new(MajorityClock::new(Arc::new(ManualClock::at(unix_ms))));
+        TcpTransport::new(identity(1, node), clock, TaskTracker::new())
+    };
+    let (own, ahead_ms) = (at(1, 1_000), 1_000_000_000);
+    for (nodes, is_ahead) in [([100, 101], false), ([2, 3], true)] {
+        for node in nodes {
+            assert_eq!(run_handshake(&at(node, ahead_ms), 1, &own).await, (String::new(), String::new()));
+        }
+        assert_eq!(own.handshake.clock.unix_ms() >= ahead_ms, is_ahead, "nodes {nodes:?}");
     }
 }
 
