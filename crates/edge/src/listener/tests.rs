@@ -346,7 +346,7 @@ async fn unauthenticated_calls_cannot_starve_health_checks_or_accounts() {
 
 #[tokio::test]
 async fn incoming_bytes_are_limited_across_connections() {
-    let listener = Listener::start(LIMITS).await;
+    let listener = Listener::start(ListenerLimits { requests_max: 8, ..LIMITS }).await;
     let (mut first, mut second) = (listener.connect().await, listener.connect().await);
     let (sender, body) = channel_body();
     let mut caller = first.clone();
@@ -408,7 +408,7 @@ impl hyper::body::Body for Endless {
 
 #[tokio::test]
 async fn flow_control_limits_unread_bytes() {
-    let listener = Listener::start(LIMITS).await;
+    let listener = Listener::start(ListenerLimits { requests_max: 8, ..LIMITS }).await;
     let taken: Vec<Arc<AtomicUsize>> = (0..2).map(|_| Arc::default()).collect();
     let client = listener.connect().await;
     for taken in &taken {

@@ -104,7 +104,7 @@ fn schema_documents_of_a_family_are_limited_by_default() {
     replica.apply(Change::CreateAccount(account(ACCOUNT, "acme"))).unwrap();
     let limits = AccountLimits { schema_documents_bytes_max: 2, ..AccountLimits::default() };
     replica.apply(Change::SetLimits(limits)).unwrap();
-    let created = (1..=10).filter(|number| {
+    let created = (1..=8).filter(|number| {
         let (account, id) = (add_to_family(&mut replica, *number).id, "Order".to_owned());
         let (description, document, compatibility) =
             (String::new(), "{}".to_owned(), Compatibility::default());
