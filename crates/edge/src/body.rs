@@ -1,17 +1,21 @@
 //! Reads HTTP request bodies within a size limit, decompressing them if necessary.
 
-use std::{error::Error, io::Read};
+use std::{
+    error::Error,
+    io::{self, Write},
+};
 
 use axum::body::Body;
 use bytes::Bytes;
-use flate2::read::MultiGzDecoder;
+use flate2::write::MultiGzDecoder;
 use http::{HeaderMap, header, request::Parts};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 
 use crate::problem::{Condition, Problem};
 
-/// Decompression reserves memory in steps of this size.
-const DECOMPRESSION_STEP_BYTES: u64 = 64 << 10;
+/// Decompression yields to other tasks after this much input. The size of the output does not bound the work, because
+/// each empty block takes only ten bits and rebuilds the Huffman tables. One step produces at most about 1 MiB.
+const DECOMPRESSION_STEP_BYTES: usize = 1 << 10;
 
 /// A request extension that reserves more of the listener's memory budget until the response is ready.
 #[derive(Clone)]
@@ -53,33 +57,36 @@ pub(crate) async fn read(request: &Parts, body: Body, bytes_max: usize) -> Resul
     };
     let received = Limited::new(body, bytes_max).collect().await;
     let received = received.map_err(|error| receive_failed(&*error, bytes_max))?.to_bytes();
-    if is_gzip { decompress(&received, bytes_max, request.extensions.get()) } else { Ok(received) }
+    if is_gzip { decompress(&received, bytes_max, request.extensions.get()).await } else { Ok(received) }
 }
 
 /// Decompresses gzip data of up to `bytes_max` bytes, reserving memory as the output grows.
-pub(crate) fn decompress(
+pub(crate) async fn decompress(
     compressed: &[u8],
     bytes_max: usize,
     reserve: Option<&ReserveMemory>,
 ) -> Result<Bytes, Problem> {
-    let (mut decoder, mut body) = (MultiGzDecoder::new(compressed), Vec::new());
-    loop {
-        let added =
-            (&mut decoder).take(DECOMPRESSION_STEP_BYTES).read_to_end(&mut body).map_err(|error| {
-                Problem::request(
-                    Condition::RequestMalformed,
-                    "body",
-                    format!("the body is not valid gzip: {error}"),
-                )
-            })?;
-        if added == 0 {
-            return Ok(body.into());
-        }
-        if body.len() > bytes_max {
+    let mut reserved_bytes = 0;
+    let mut grow_to = |size_bytes: usize| -> Result<(), Problem> {
+        if size_bytes > bytes_max {
             return Err(too_large(bytes_max));
         }
-        reserve.map_or(Ok(()), |reserve| reserve.0(added))?;
+        let added = size_bytes - std::mem::replace(&mut reserved_bytes, size_bytes);
+        reserve.map_or(Ok(()), |reserve| reserve.0(added))
+    };
+    let mut decoder = MultiGzDecoder::new(Vec::<u8>::new());
+    for step in compressed.chunks(DECOMPRESSION_STEP_BYTES) {
+        decoder.write_all(step).map_err(not_gzip)?;
+        grow_to(decoder.get_ref().len())?;
+        tokio::task::yield_now().await;
     }
+    let body = decoder.finish().map_err(not_gzip)?;
+    grow_to(body.len())?;
+    Ok(body.into())
+}
+
+fn not_gzip(error: io::Error) -> Problem {
+    Problem::request(Condition::RequestMalformed, "body", format!("the body is not valid gzip: {error}"))
 }
 
 fn receive_failed(error: &(dyn Error + 'static), bytes_max: usize) -> Problem {

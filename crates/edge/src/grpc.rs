@@ -103,8 +103,9 @@ pub(crate) fn router(
             None => next.run(request).await,
         }));
     let message_bytes_max = (request_bytes_max + REQUEST_SLACK_BYTES).max(MESSAGE_BYTES_MAX);
-    let routes = services.route_layer(from_fn_with_state(gate, admit)).merge(standard);
-    Ok(routes.route_layer(from_fn_with_state(message_bytes_max, gzip::accept)))
+    // Decompression is expensive, so only callers that have passed the gate can request it.
+    let services = services.route_layer(from_fn_with_state(message_bytes_max, gzip::accept));
+    Ok(services.route_layer(from_fn_with_state(gate, admit)).merge(standard))
 }
 
 async fn admit(State(gate): State<Gate>, mut request: Request, next: Next) -> Response {

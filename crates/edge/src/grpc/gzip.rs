@@ -70,7 +70,7 @@ impl Messages {
             release.0(std::mem::take(&mut self.reserved_bytes));
         }
         loop {
-            if let Some(message) = self.take_message().map_err(Status::from)? {
+            if let Some(message) = self.take_message().await.map_err(Status::from)? {
                 return Ok(Some(message));
             }
             match self.chunks.next().await {
@@ -82,7 +82,7 @@ impl Messages {
     }
 
     /// Removes the first message from the buffer, if all of it has arrived.
-    fn take_message(&mut self) -> Result<Option<Bytes>, Problem> {
+    async fn take_message(&mut self) -> Result<Option<Bytes>, Problem> {
         let Some(mut prefix) = self.buffer.get(..PREFIX_BYTES) else { return Ok(None) };
         let (flag, length) = (prefix.get_u8(), prefix.get_u32() as usize);
         if length > self.bytes_max {
@@ -99,7 +99,7 @@ impl Messages {
         if flag != COMPRESSED {
             return Ok(Some(message));
         }
-        let content = decompress(&message[PREFIX_BYTES..], self.bytes_max, self.reserve.as_ref())?;
+        let content = decompress(&message[PREFIX_BYTES..], self.bytes_max, self.reserve.as_ref()).await?;
         self.reserved_bytes = content.len();
         let length = u32::try_from(content.len()).map_err(|_| too_large(self.bytes_max))?;
         Ok(Some([&[0][..], &length.to_be_bytes(), &content].concat().into()))

@@ -5,6 +5,7 @@ use std::io::Write;
 use bytes::Bytes;
 use fanfare_proto::v1::{ListSinksRequest, PublishRequest};
 use flate2::{Compression, write::GzEncoder};
+use futures_util::FutureExt;
 use http_body_util::{BodyExt, Full};
 use prost::Message;
 use tower::ServiceExt;
@@ -41,13 +42,12 @@ pub(super) async fn call(node: &Node, key: &str, path: &str, encoding: &str, bod
 }
 
 #[tokio::test]
-async fn every_service_accepts_gzip() {
+async fn authenticated_services_accept_gzip() {
     let node = Node::new().await;
     let key = node.caller("acme").await.key;
     for (path, message) in [
         (PUBLISH, PublishRequest { event: Some(event("1")) }.encode_to_vec()),
         ("/fanfare.v1.SinkService/ListSinks", ListSinksRequest::default().encode_to_vec()),
-        ("/grpc.health.v1.Health/Check", Vec::new()),
     ] {
         assert_eq!(call(&node, &key, path, "gzip", framed(true, &message)).await.code(), Code::Ok, "{path}");
         assert_eq!(call(&node, &key, path, "br", framed(true, &message)).await.code(), Code::Unimplemented);
@@ -69,4 +69,23 @@ async fn oversized_and_corrupt_messages_are_rejected() {
             assert_eq!(summary(&call(&node, &key, path, "gzip", body).await).1, reason, "{path}");
         }
     }
+}
+
+#[tokio::test]
+async fn nothing_is_decompressed_without_a_key() {
+    let node = Node::new().await;
+    let headers = [("content-type", "application/grpc"), ("grpc-encoding", "gzip")];
+    for (path, code) in
+        [("/grpc.health.v1.Health/Check", Code::Unimplemented), (PUBLISH, Code::Unauthenticated)]
+    {
+        let response = node.http("", &format!("POST {path}"), &headers, framed(true, b"")).await;
+        assert_eq!(Status::from_header_map(&response.headers).unwrap().code(), code, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn input_that_produces_no_output_yields_to_other_tasks() {
+    let compressed = [gzip(b"").repeat(200), gzip(b"end")].concat();
+    assert!(crate::body::decompress(&compressed, 3, None).now_or_never().is_none());
+    assert_eq!(crate::body::decompress(&compressed, 3, None).await.unwrap(), "end");
 }
