@@ -44,6 +44,7 @@ fn decompressed(request: Request, bytes_max: usize) -> Request {
         reserve: parts.extensions.remove(),
         release: parts.extensions.remove(),
         reserved_bytes: 0,
+        retained_bytes: 0,
     };
     let messages = stream::try_unfold(messages, async |mut messages| {
         Ok::<_, BoxError>(messages.next().await?.map(|message| (message, messages)))
@@ -61,13 +62,17 @@ struct Messages {
     release: Option<ReleaseMemory>,
     /// The memory reserved for the previous message.
     reserved_bytes: usize,
+    /// The size of the largest earlier message. It stays reserved, because tonic's buffer never shrinks.
+    retained_bytes: usize,
 }
 
 impl Messages {
     /// Returns the next message, uncompressed and with its prefix.
     async fn next(&mut self) -> Result<Option<Bytes>, BoxError> {
         if let Some(release) = &self.release {
-            release.0(std::mem::take(&mut self.reserved_bytes));
+            let previous_bytes = std::mem::take(&mut self.reserved_bytes);
+            release.0(previous_bytes.min(self.retained_bytes));
+            self.retained_bytes = previous_bytes.max(self.retained_bytes);
         }
         loop {
             if let Some(message) = self.take_message().await.map_err(Status::from)? {
@@ -149,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_holds_memory_only_for_its_current_message() {
+    async fn a_stream_holds_memory_for_its_current_and_its_largest_message() {
         let used = Arc::new(AtomicUsize::new(0));
         let (reserved, released) = (used.clone(), used.clone());
         let mut request = request(&framed(true, &vec![0; BYTES_MAX]).repeat(3), usize::MAX);
@@ -161,11 +166,11 @@ mod tests {
             released.fetch_sub(bytes, Ordering::Relaxed);
         })));
         let mut body = decompressed(request, BYTES_MAX).into_body();
-        for _ in 0..3 {
+        for expected in [BYTES_MAX, 2 * BYTES_MAX, 2 * BYTES_MAX] {
             body.frame().await.unwrap().unwrap();
-            assert_eq!(used.load(Ordering::Relaxed), BYTES_MAX);
+            assert_eq!(used.load(Ordering::Relaxed), expected);
         }
         assert!(body.frame().await.is_none());
-        assert_eq!(used.load(Ordering::Relaxed), 0);
+        assert_eq!(used.load(Ordering::Relaxed), BYTES_MAX);
     }
 }
