@@ -16,6 +16,8 @@ use crate::{
 
 /// The maximum size of a body with several events. It is also nginx's default limit.
 pub(super) const BATCH_BYTES_MAX: usize = 1 << 20;
+/// The maximum size of the headers in binary mode. Common servers reject larger ones.
+const HEADERS_BYTES_MAX: usize = 8 << 10;
 const JSON: &str = "application/json";
 
 /// How a webhook represents events.
@@ -127,6 +129,14 @@ fn data(delivery: &Delivery, with_attributes: bool) -> Result<Content, Failure> 
             let name = HeaderName::try_from(name).expect("attribute names are letters and digits");
             (name, HeaderValue::try_from(value).expect("attribute values are percent-encoded"))
         }));
+    }
+    let size_bytes: usize =
+        content.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    if size_bytes > HEADERS_BYTES_MAX {
+        let message = format!(
+            "the attributes need {size_bytes} bytes of headers, but the limit is {HEADERS_BYTES_MAX}: use the json format"
+        );
+        return Err(Failure::new(Failure::TOO_LARGE, &message));
     }
     Ok(content)
 }

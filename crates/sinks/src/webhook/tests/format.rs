@@ -90,3 +90,12 @@ async fn the_batch_limit_applies_to_the_encoded_body() {
     let outcomes = sink.attempt(vec![event(BATCH_BYTES_MAX), event(1)], &always).await;
     assert_eq!(outcomes, [Outcome::OK, Outcome::Withheld], "an event over the limit is sent alone");
 }
+
+#[tokio::test]
+async fn attributes_that_do_not_fit_in_headers_are_rejected_without_a_request() {
+    let receiver = Receiver::with_status(200).await;
+    let sink = sink(&WebhookSink { format: WebhookFormat::Binary.into(), ..config(&receiver.url()) });
+    let outcomes = sink.attempt(vec![order().text("note", &"x".repeat(20_000)).delivery()], &always).await;
+    assert_eq!(why(&outcomes[0]).class, Failure::TOO_LARGE);
+    assert!(receiver.requests().is_empty());
+}
