@@ -124,7 +124,7 @@ mod long {
         (Bug::ReplicaIdReused, 4, "a lost node was not replaced"),
         (Bug::AckBeforeCommit, 0, "but previously held"),
         (Bug::ResendOvertaken, 0, "of the same key"),
-        (Bug::UnknownReportedAsAborted, 0, "calls were rejected"),
+        (Bug::UnknownReportedAsAborted, 12, "calls were rejected"),
         (Bug::ChangeBeforeCommit, 0, "is not known"),
         (Bug::CursorAheadOfOutcome, 0, "of the same key"),
     ];
