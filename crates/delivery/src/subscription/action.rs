@@ -142,6 +142,10 @@ impl SubscriptionState {
             return None;
         }
         let is_full = if self.probes_from_log(inputs) {
+            // Events for a later sink cannot be admitted, so they would be dropped and reread in a busy loop.
+            if self.position.lagging_at().is_some_and(|next| self.position.is_for_later_sink(next)) {
+                return None;
+            }
             // Each probe frees only one key's slots, which is not worth a read.
             (self.window.unsettled_count() + self.window.settled_unreplicated()) * 2
                 > self.window.limits.events
