@@ -23,7 +23,7 @@ fn values_use_the_protojson_forms_and_integers_are_numbers() {
     assert_eq!(stats["state"], "DELIVERY_STATE_PAUSED");
     assert_eq!((&stats["matched"], &stats["pending"]), (&json!(u64::MAX), &json!(0)));
     assert_eq!((&stats["reasons"], &stats["partitions"]), (&json!({ "a": 1, "b": 2 }), &json!([])));
-    assert_eq!(stats["oldestPendingTime"], "2026-01-31T12:00:00.5Z");
+    assert_eq!(stats["oldestPendingTime"], "2026-01-31T12:00:00.500Z");
     assert_eq!(stats.get("deleteTime"), None);
 
     let sink = written(&parsed::<Sink>(r#"{"delivery":{"timeout":"1.5s","retryMax":"3600s"}}"#));

@@ -261,7 +261,10 @@ async fn invalid_positions_are_rejected() {
         ),
         (from(Start::Time(nanos)), Code::InvalidArgument, "REQUEST_INVALID"),
         (
-            ReadEventsRequest { types: vec![String::new(); 101], ..ReadEventsRequest::default() },
+            ReadEventsRequest {
+                types: (0..101).map(|number| format!("type{number}")).collect(),
+                ..ReadEventsRequest::default()
+            },
             Code::InvalidArgument,
             "REQUEST_INVALID",
         ),

@@ -182,7 +182,7 @@ async fn schema_version_is_an_integer_and_changes_only_on_request() {
     let version = r#"{"document": {"description": "The second version"}}"#.to_owned();
     let added =
         node.http(&caller.key, "POST /api/v1/schemas/Own/versions", &[http_client::JSON], version).await;
-    assert_eq!(added.status, 200);
+    assert_eq!(added.status, 201);
     for (form, pinned) in [(&[][..], 1), (&[("SchemaVersion", "0")], 1), (&[("SchemaVersion", "2")], 2)] {
         assert_eq!(user.post(&format!("{types}/own"), form).await.1["schema_version"], pinned, "{form:?}");
     }
