@@ -42,6 +42,8 @@ class Producers(unittest.TestCase):
 
     def start_nginx(self):
         port, folder = free_port(), self.node.folder
+        # The build from conda-forge keeps its temporary files here.
+        (folder / "var/tmp/nginx").mkdir(parents=True)
         (folder / "nginx.conf").write_text(NGINX.format(port=port, url=self.node.url))
         nginx = self.enterContext(subprocess.Popen(["nginx", "-p", folder, "-c", "nginx.conf", "-e", "stderr"]))
         self.addCleanup(nginx.terminate)

@@ -24,5 +24,5 @@ if (process.argv[2] === "express") {
     report(request);
     reply.send();
   });
-  app.listen({ host: "127.0.0.1" }, () => print(app.server.address().port));
+  app.listen({ host: "127.0.0.1", port: 0 }, () => print(app.server.address().port));
 }
