@@ -21,7 +21,7 @@ pub struct NodeParts {
     pub host: Host,
     pub view: ViewStorage,
     pub sinks: Factory,
-    /// Uses worker processes in a real node, and runs in process in a simulated one.
+    /// Uses worker processes in the binary, and runs in process in the simulation.
     pub schemas: SchemaService,
     /// The runtime for Raft and the partition writers. All other tasks run on the caller's runtime.
     pub replication_runtime: Handle,
