@@ -4,6 +4,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 # Keep the build cache outside the clone, so that a fresh clone reuses it.
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/fanfare/target}"
+# Incremental builds of optimized crates can fail to link after a large change.
+export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
 export CARGO_TERM_COLOR=never RUST_BACKTRACE=1
 tools="$CARGO_TARGET_DIR/tools"
 mkdir -p "$tools"
