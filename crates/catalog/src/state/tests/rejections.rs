@@ -210,8 +210,7 @@ fn error_message_includes_a_remedy() {
     let error = replica.apply(subscribe(0xD, spec(&[("order.paid", Some(9))]))).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "subscription.selectors[0].schema_version: schema Order has no version 9: choose 1 to 2, or omit the version to \
-         use the latest"
+        "subscription.selectors[0].schema_version: schema Order has no version 9: choose 1 to 2, or omit the version"
     );
 }
 
