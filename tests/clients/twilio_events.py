@@ -35,7 +35,9 @@ class TwilioLibrary(unittest.TestCase):
 
     def test_types_and_schemas(self):
         paid, _ = self.events.event_types.list(schema_id="Order.Paid")
-        self.assertEqual((paid.type, paid.status, paid.schema_id), ("com.acme.order.paid", "available", "Order.Paid"))
+        self.assertEqual((paid.type, paid.schema_id), ("com.acme.order.paid", "Order.Paid"))
+        if hasattr(paid, "status"):  # Older versions of the library do not have this attribute.
+            self.assertEqual(paid.status, "available")
         self.assertIsInstance(paid.date_created, datetime.datetime)
         self.assertEqual(self.events.event_types(paid.type).fetch().description, paid.description)
         schema = self.events.schemas("Order.Paid")

@@ -39,7 +39,7 @@ public class Main {
         return StreamSupport.stream(items.spliterator(), false).count();
     }
 
-    public static void main(String[] arguments) {
+    public static void main(String[] arguments) throws Exception {
         var client = new TwilioRestClient.Builder(getenv("ACCOUNT"), getenv("TOKEN")).httpClient(new ToNode());
         Twilio.setRestClient(client.build());
 
