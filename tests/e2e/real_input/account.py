@@ -388,8 +388,7 @@ def account_for_everything(node, client, endpoint, arn):
     ]
     events = {identifier: cloud_event(identifier, name, payload) for identifier, name, payload in sources}
     # Some published examples violate the published schemas. Use an independent validator to find them.
-    formats = Draft7Validator.FORMAT_CHECKER
-    validators = {name: Draft7Validator(document, format_checker=formats) for name, document in documents.items()}
+    validators = {name: Draft7Validator(document) for name, document in documents.items()}
     invalid = {identifier for identifier, name, payload in sources if not validators[name].is_valid(payload)}
     positions = publish_all(node, events.values(), invalid)
     sources = [source for source in sources if source[0] not in invalid]
