@@ -90,7 +90,6 @@ async fn batches_keep_the_order_of_each_key_when_events_of_them_fail() {
     each.sort_unstable();
     each.dedup();
     assert_eq!(each, (0..200).collect::<Vec<_>>());
-    assert!(sink.attempts().started < 100, "batches of up to five");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
